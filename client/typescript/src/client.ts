@@ -1,5 +1,7 @@
 // The calls of a client.
 
+import { HANDLER_OPTIONS, settingsOf, TOPIC_OPTIONS } from "./app/settings.js";
+import { Worker } from "./app/worker.js";
 import {
   addHistory,
   addLifetime,
@@ -22,6 +24,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
+import { checkNamedPublication } from "./callers.js";
 import type { Core } from "./core.js";
 import { itemsOf, type Sender } from "./cursor.js";
 import { ConflictError, hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
@@ -49,6 +52,7 @@ import {
   type Message,
   MESSAGE_OPTIONS,
   nackWords,
+  namesInPub,
   nameWord,
   publication,
   type Publication,
@@ -95,6 +99,7 @@ import type {
   SetOptions,
   SubmitOptions,
   TenantOptions,
+  TopicHandlerOptions,
   TopicOptions,
   Value,
   WorkerOptions,
@@ -119,7 +124,7 @@ import {
   Transaction,
 } from "./transaction.js";
 import { Values } from "./values.js";
-import { type Handler, settingsOf, Worker } from "./worker/worker.js";
+import type { Handler, Settings } from "./worker/context.js";
 
 type Parser<T> = (item: RawReply) => T;
 
@@ -183,6 +188,7 @@ const checkTopic = optionsCheck<TopicOptions>(
   ...CALL,
 );
 const checkFetch = optionsCheck<FetchOptions>("count", "wait", "group", "lease", "detached", ...CALL);
+const checkWorker = optionsCheck<WorkerOptions>(...HANDLER_OPTIONS, ...TOPIC_OPTIONS, "grace");
 const checkNack = optionsCheck<NackOptions>("delay", "keep", "dead", "reason", ...CALL);
 
 /**
@@ -230,7 +236,7 @@ export class Client {
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
     flag("strict", options.strict);
-    const isExact = flag("exactValues", options.exactValues);
+    const isExact = flag("exactValues", options.exactValues ?? true);
     if (!Number.isInteger(database) || database < 0 || database >= DATABASES) {
       throw new UsageError("database must be an integer from 0 to 15");
     }
@@ -295,6 +301,7 @@ export class Client {
   ): Promise<Reply<Binary>> {
     checkRead(options);
     const words = [text("command", command), ...wordsOf("the arguments", args)];
+    this.#checkOwnName(words);
     if (isSelect(words) && words.slice(1).join() === String(this.#transport.database)) {
       return decoded(await this.#read(words, options), options.binary);
     }
@@ -851,7 +858,22 @@ export class Client {
    */
   worker(topic: string, handler: Handler, options?: WorkerOptions): Worker;
   worker(topic: string, handler: Handler, options: WorkerOptions = {}): Worker<unknown> {
-    return new Worker(this.#core, settingsOf(topic, handler, options));
+    checkFunction("the handler", handler);
+    checkWorker(options);
+    return new Worker(this.#core, settingsOf(topic, handler, options), options.grace);
+  }
+
+  /**
+   * Returns what an app needs to run a handler.
+   * @internal
+   */
+  bind(
+    target: Task | string,
+    handler: Handler,
+    options: TopicHandlerOptions,
+  ): { core: Core; settings: Settings } {
+    if (typeof target !== "string") return this.task(target).bind(handler, options);
+    return { core: this.#core, settings: settingsOf(target, handler, options) };
   }
 
   /** Returns the schedules of a topic, by name. It scans the keys. */
@@ -958,6 +980,7 @@ export class Client {
     if (transaction.isEmpty) return [];
     const { values, setups } = this.#core;
     transaction.checkValues(values);
+    for (const command of transaction.commands) this.#checkOwnName(command);
     if (transaction.tasks.length === 0) return await this.#exec(transaction, isStrict, options);
     const checks = setups.check(transaction.tasks);
     if (checks.before) options = await setups.within(checks.before, options);
@@ -981,7 +1004,11 @@ export class Client {
 
   #publish(message: Publication, options: PublishOptions, isFull = false): Promise<PublishReply> {
     const name = options.name ?? options.id;
-    const find = name === undefined ? undefined : ["QFIND", message.words[1]!, word(name)];
+    const find =
+      name === undefined
+        ? undefined
+        : ["QFIND", message.words[1]!, word(name), "TENANT", word(options.tenant ?? "")];
+    if (find) this.#checkOwnName(message.words);
     return this.#aroundPublish([message], options, async (rewrite) => {
       const send = find && this.#senderToDatabase0(options);
       try {
@@ -997,6 +1024,10 @@ export class Client {
         return { id: id as number, duplicate: true };
       }
     });
+  }
+
+  #checkOwnName(command: Word[]): void {
+    if (namesInPub(command).length > 0) checkNamedPublication(command, this.#transport.cluster);
   }
 
   /** A slow hook must not hold up a caller who has cancelled. */

@@ -16,5 +16,5 @@ export interface Core {
   readonly setups: TopicSetups;
   readonly allowsPartialCommits: boolean;
   /** The runs that the client stops when it closes. */
-  readonly workers: Set<{ stop(): Promise<void> }>;
+  readonly workers: Set<{ readonly name: string; stop(): Promise<void> }>;
 }

@@ -8,6 +8,7 @@
 
 export { App, type AppRunOptions, type AppRunUntilEmptyOptions } from "./app/app.js";
 export type { Health } from "./app/health.js";
+export type { Worker } from "./app/worker.js";
 export type { Cause } from "./causes.js";
 export { Client, connect } from "./client.js";
 export {
@@ -75,6 +76,7 @@ export type {
   SpawnOptions,
   SubmitOptions,
   TenantOptions,
+  TopicHandlerOptions,
   TopicOptions,
   Value,
   WaitOptions,
@@ -97,6 +99,6 @@ export type { Input, Output, Schema } from "./tasks/types.js";
 export type { TenantInfo } from "./tenants.js";
 export { Transaction } from "./transaction.js";
 export { VERSION } from "./version.js";
+export type { Handler } from "./worker/context.js";
 export { Postpone, Reject, Retry, Suspended } from "./worker/errors.js";
 export type { Child, DeadLetter, Job, JobLock } from "./worker/job.js";
-export type { Handler, Worker } from "./worker/worker.js";

@@ -4,6 +4,7 @@
 
 import { randomUUID } from "node:crypto";
 import { count, duration, fenceWords, positiveMillis, text } from "./arguments.js";
+import { callersOfLock } from "./callers.js";
 import {
   ClosedError,
   DeadlockError,
@@ -25,7 +26,7 @@ const TRUSTED_PART = 0.9;
 // The cluster accepts 30 days.
 const WAIT_MAX_MS = 29 * 86_400_000;
 const ATTEMPT_WAIT_MIN_MS = 1000;
-export const RELEASED = "it was released";
+const RELEASED = "it was released";
 const CLOSED = "the client is closed";
 
 /** What a caller asks for. */
@@ -80,7 +81,6 @@ export class LockLease extends Lease {
   readonly owner: string;
   readonly token: number;
   readonly isPlain: boolean;
-  readonly acquiredAt = now();
   readonly #onEnd: (lease: LockLease, loss: string) => void;
   #validUntilDate = Infinity;
 
@@ -91,6 +91,10 @@ export class LockLease extends Lease {
     this.token = token;
     this.isPlain = claim.purpose === "plain";
     this.#onEnd = onEnd;
+  }
+
+  get isReleased(): boolean {
+    return this.loss === RELEASED;
   }
 
   renewal(): Word[] {
@@ -131,7 +135,6 @@ export class LockTable {
   /** The locks that are being given back. */
   readonly #returning = new Set<Holder>();
   readonly #returned = new Bell();
-  #lastPlainAt = -Infinity;
 
   constructor(transport: Transport, keeper: LeaseKeeper) {
     this.#transport = transport;
@@ -143,12 +146,14 @@ export class LockTable {
   async acquire(claim: Claim): Promise<LockLease | undefined> {
     const until = now() + claim.wait;
     const deadline = until + (claim.timeout ?? this.#transport.timeout);
+    const callers = claim.purpose === "plain" ? callersOfLock() : [];
     this.#transport.hold();
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);
       for (let wait = claim.wait; ; wait = until - now()) {
         const options = claim.purpose === "election" && claim.wait > 0 ? ["STANDBY"] : [];
         const lease = await this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
+        if (lease) for (const caller of callers) caller.noteLock(lease);
         if (lease || now() >= until) return lease;
       }
     } finally {
@@ -161,12 +166,6 @@ export class LockTable {
     const lease = await this.acquire(claim);
     if (lease) return lease;
     throw new LockTimeoutError(`the lock ${JSON.stringify(claim.name)} was not free within ${claim.wait} ms`);
-  }
-
-  /** Returns the plain locks that were acquired after `time`, and are still held. */
-  plainLocksSince(time: number): LockLease[] {
-    if (this.#lastPlainAt < time) return [];
-    return [...this.#held].filter((lease) => lease.isPlain && lease.acquiredAt >= time);
   }
 
   /** Ends a lock that a transaction has released. */
@@ -295,7 +294,6 @@ export class LockTable {
       throw error;
     }
     this.#held.add(lease);
-    if (lease.isPlain) this.#lastPlainAt = lease.acquiredAt;
     this.#transport.hold();
     this.#keeper.keep(lease);
     return lease;

@@ -30,6 +30,8 @@ export const MESSAGE_OPTIONS = [
   "json",
   "headers",
 ] as const;
+/** Each other option of PUB has two words. */
+const PUB_OPTION_WORDS = new Map(Object.entries({ FULL: 1, HEADER: 3, FENCE: 3, PARENT: 4 }));
 
 /** Names one delivery of a message. Any client can answer it, also in another process. */
 export interface Delivery {
@@ -96,6 +98,8 @@ export interface Row {
   /** The number of its entries, if it has any. */
   steps?: number;
   parent?: unknown;
+  /** After crashes, the job must run alone: with 1 for a limited time, and with 2 to its end. */
+  suspect?: number;
   name?: Buffer;
   salt: number;
   /** In the topic of a task: the times of its DEDUP and of its history, or 0. */
@@ -161,6 +165,27 @@ export function publication(topic: string, body: Word, options: PublishOptions):
   if (options.fence !== undefined) words.push(...fenceWords(options.fence));
   if (options.headers === undefined) return { words, headers: 0 };
   return { words: addHeaders(words, options.headers), headers: Object.keys(options.headers).length };
+}
+
+export function isKeyword(word: Word | undefined, keyword: string): boolean {
+  return word?.length === keyword.length && String(word).toUpperCase() === keyword;
+}
+
+/** Splits the options of a PUB, also of one that a program has written itself. Each begins with its name. */
+export function optionsOfPub(command: Word[]): Word[][] {
+  const options: Word[][] = [];
+  for (let at = 3; at < command.length; at += options.at(-1)!.length)
+    options.push(command.slice(at, at + (PUB_OPTION_WORDS.get(String(command[at]).toUpperCase()) ?? 2)));
+  return options;
+}
+
+/** Returns the NAME or ID of a command, if that is a PUB with one. */
+export function namesInPub(command: Word[]): Word[] {
+  if (!isKeyword(command[0], "PUB")) return [];
+  const isName = ([option]: Word[]): boolean => isKeyword(option, "NAME") || isKeyword(option, "ID");
+  return optionsOfPub(command)
+    .filter(isName)
+    .flatMap((option) => option.slice(1));
 }
 
 /** Asks the worker to store a result, unless the caller's headers do that already. */

@@ -47,8 +47,8 @@ export interface ClientOptions {
   strict?: boolean | undefined;
   /**
    * Refuses a body, step, signal, result or progress that would not come back equal, such as a `Date`.
-   * By default, that gets one warning. It also reads each integer from 2^53 on as a `bigint`. By
-   * default, such an integer is a `number` if that shows the same digits, although it may be rounded.
+   * It also reads each integer from 2^53 on as a `bigint`. The default is true. With false, a plain topic
+   * stores such a value with one warning, and such an integer is a `number` if that shows the same digits.
    */
   exactValues?: boolean | undefined;
   /** The time limit of each call, with all its retries, in milliseconds. The default is 30 s. */
@@ -214,8 +214,9 @@ export interface ReceiveOptions extends WaitOptions {
 /** The options of `JobHandle.cancel`. */
 export interface CancelOptions extends RemoveOptions {
   /**
-   * Also removes the children that have not ended, and theirs, all at one moment. If they are more
-   * than about 40,000, they go one by one, and one that is spawned meanwhile can stay.
+   * By default, the job's open and dead children go too, and theirs, all at one moment. If they are more
+   * than about 40,000, they go one by one, and one that is spawned meanwhile can stay. With true, the
+   * dead ones stay, and with false all do.
    */
   children?: boolean | undefined;
 }
@@ -224,7 +225,7 @@ export interface CancelOptions extends RemoveOptions {
 export interface RetryOptions extends CallOptions {
   /**
    * Also revives each failed child whose error the job has not caught, and theirs. A child that is
-   * gone is spawned again.
+   * gone is spawned again. The default is true for a handle, and false for `retryJobs`.
    */
   children?: boolean | undefined;
 }
@@ -332,8 +333,8 @@ export interface TopicOptions extends CallOptions {
    */
   onExpiry?: "drop" | "dead" | undefined;
   /**
-   * A job becomes a dead letter when so many workers have vanished with it, from 3 to 1000. With false,
-   * the default, only `maxFailures` limits that.
+   * A job becomes a dead letter when so many workers have vanished with it, from 3 to 1000. By default,
+   * that is 3, but only a crash in which the job ran alone kills it. With false, `maxFailures` limits that.
    */
   maxCrashes?: number | false | undefined;
   /**
@@ -396,7 +397,7 @@ export interface WorkerOptions extends ConsumerOptions {
   /** So many jobs run at a time. The default is 1. */
   concurrency?: number | undefined;
   /**
-   * After `stop`, running jobs have so many milliseconds to finish. The default is 30 s. Set it
+   * After `stop`, running jobs have so many milliseconds to finish. The default is 20 s. Set it
    * below the time after which the process is killed.
    */
   grace?: number | undefined;
@@ -433,8 +434,13 @@ export interface AppHandlerOptions extends Pick<WorkerOptions, "timeLimit" | "le
   /** Limits this task within the limit of the app. By default, the task may use all slots. */
   concurrency?: number | undefined;
   /**
-   * A job that has waited so many milliseconds in a `job.lock` without its own `wait` runs again later,
-   * from the start and without a failure. By default, it keeps its slot until it has the lock.
+   * A job runs again later, from the start and without a failure, if it waits in a `job.lock` without its
+   * own `wait`, and one holder keeps the lock for so many milliseconds. By default, it goes on waiting, and
+   * lends its slot to other tasks after 10 s.
    */
   lockWait?: number | undefined;
 }
+
+/** The options of `App.handler` for a plain topic. */
+export interface TopicHandlerOptions
+  extends AppHandlerOptions, Pick<WorkerOptions, "group" | "json" | "resultsInHistory"> {}

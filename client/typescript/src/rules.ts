@@ -17,6 +17,7 @@ interface CronRule {
 
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
+const ZONE_DATA_DIFFER_MS = 3 * 3_600_000;
 const STEPS_MAX = [60, 24, 31, 12, 7];
 const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 // Node.js knows these names, but not as most people mean them: its BST is in Bangladesh.
@@ -114,6 +115,27 @@ export function nextTime(rule: Rule, after: number): number {
     passed = Math.max(passed, change + offset - 1);
     from = change;
   }
+}
+
+function hasZone(rule: Rule): boolean {
+  return "cron" in rule && rule.timezone !== "UTC";
+}
+
+/**
+ * Returns the time that follows the run for `due`. A worker with other time-zone data may have planned
+ * that run. If it is none of this worker's times, the nearest of these is the same run.
+ */
+export function nextAfterRun(rule: Rule, due: number, time: number): number {
+  const next = nextTime(rule, Math.max(time, due));
+  const gap = next - due;
+  const isSameRun = hasZone(rule) && gap <= ZONE_DATA_DIFFER_MS && nextTime(rule, due - gap - 1) === next;
+  return isSameRun ? nextTime(rule, next) : next;
+}
+
+/** Returns the latest time that a worker with a right clock, but any time-zone data, can have planned. */
+export function latestPlausible(rule: Rule, time: number): number {
+  const next = nextTime(rule, time);
+  return hasZone(rule) ? nextTime(rule, next) : next;
 }
 
 /** Returns the time of the next change of the offset, or the same time on the next day. */

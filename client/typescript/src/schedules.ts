@@ -21,7 +21,7 @@ import type { ScheduleOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { tagOf, topicName } from "./protocol/routing.js";
-import { makeRule, nextTime, portable, type Rule } from "./rules.js";
+import { latestPlausible, makeRule, nextAfterRun, nextTime, portable, type Rule } from "./rules.js";
 import type { TopicSetup } from "./tasks/setup.js";
 import { Transaction } from "./transaction.js";
 import type { Settings } from "./worker/context.js";
@@ -90,7 +90,8 @@ export async function removeSchedule(send: Sender, topic: string, name: string):
 /** Handles the ticks of one schedule in one worker. */
 export class Ticker {
   readonly #transport: Transport;
-  readonly #signal: AbortSignal;
+  /** Ends `run`. */
+  #signal = AbortSignal.abort();
   readonly #topic: string;
   readonly #name: string;
   readonly #rule: Rule;
@@ -106,21 +107,18 @@ export class Ticker {
   #coveredUntil: number | undefined;
   #idleChecks = 0;
 
-  /** `signal` ends `run`. */
   constructor(
     { transport, values }: Core,
-    signal: AbortSignal,
     { source: { topic }, isJson, task, setup }: Pick<Settings, "source" | "isJson" | "task" | "setup">,
     name: string,
     options: ScheduleOptions<unknown>,
   ) {
     this.#transport = transport;
-    this.#signal = signal;
     this.#topic = topic;
     this.#name = name;
     this.#rule = makeRule(options);
     if (task && options.body === undefined) throw new UsageError("the schedule of a task needs a body");
-    const body = task ? task.toStored("body", options.body, values) : options.body;
+    const body = task ? task.toStored("body", options.body) : options.body;
     this.#body = body === undefined ? undefined : values.body(body, isJson);
     this.#headers = task && { [RESULT_HEADER]: task.keep };
     this.#setup = setup;
@@ -141,7 +139,8 @@ export class Ticker {
     }
   }
 
-  async run(): Promise<void> {
+  async run(signal: AbortSignal): Promise<void> {
+    this.#signal = signal;
     let tick: Message | undefined;
     while (!this.#signal.aborted) {
       try {
@@ -176,8 +175,8 @@ export class Ticker {
     // A clock that was ahead has set this time. Two clocks must say so: one that is behind would
     // repeat jobs.
     const latest = Math.max(time, Date.now());
-    if (due > nextTime(state.rule, latest + CLOCKS_DIFFER_MS)) {
-      await this.#advance(transaction, state.rule, latest);
+    if (due > latestPlausible(state.rule, latest + CLOCKS_DIFFER_MS)) {
+      await this.#store(transaction, { rule: state.rule, next: nextTime(state.rule, latest) });
       return tick;
     }
     if (!isOwn) {
@@ -206,7 +205,8 @@ export class Ticker {
     if (this.#setup) await unlessAborted(async () => this.#setup?.ensure(), this.#signal);
     const headers = this.#headers && { ...this.#headers, [SCHEDULED_HEADER]: due };
     transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique, headers });
-    return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
+    const next = nextAfterRun(state.rule, due, time);
+    return (await this.#store(transaction, { rule: state.rule, next })) ? undefined : tick;
   }
 
   /** Watches another rule, and replaces it when its workers have left. */
@@ -230,10 +230,6 @@ export class Ticker {
       rule: this.#rule,
       next: due <= time ? due : nextTime(this.#rule, from),
     });
-  }
-
-  #advance(transaction: Transaction, rule: Rule, from: number): Promise<boolean> {
-    return this.#store(transaction, { rule, next: nextTime(rule, from) });
   }
 
   #store(transaction: Transaction, state: State): Promise<boolean> {

@@ -13,6 +13,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
+import type { ClientLock } from "./callers.js";
 import { ConflictError, UsageError } from "./errors.js";
 import { mayHaveLargeNumber } from "./json.js";
 import {
@@ -51,7 +52,7 @@ import {
   type TaskSubmitOptions,
 } from "./tasks/task.js";
 import type { Input } from "./tasks/types.js";
-import { encodeBody, type Encoded, encodeValue, type Use, type Values, type Warnings } from "./values.js";
+import { encodeBody, type Encoded, encodeValue, type Use, type Values } from "./values.js";
 
 /** Gives the words to send in the place of a command. */
 export type Rewrite = (command: Word[]) => Word[];
@@ -93,8 +94,13 @@ export class Transaction {
    * @internal
    */
   tasks: TaskUse[] = [];
+  /**
+   * The locks that the handler held while it wrote to this transaction.
+   * @internal
+   */
+  locks: ClientLock[] = [];
   /** @internal */
-  onCommand: ((command: Word[] | undefined) => void) | undefined;
+  onCommand: ((command: Word[]) => void) | undefined;
 
   /** The number of commands. */
   get length(): number {
@@ -192,12 +198,15 @@ export class Transaction {
   submit<Body>(task: Task<Body>, body: Input<Body>, options: TaskSubmitOptions = {}): this {
     checkTask(task);
     checkSubmit(options);
-    const message = taskPublication(task, body, options, this.#warnings);
+    const message = taskPublication(task, body, options);
     this.#add(message.words).tasks.push({ task, hasTtl: options.ttl !== undefined });
     return this.#notePublication(message);
   }
 
-  /** Appends a message to the inbox of a job. The reply is 1, 0 for a repeated id, or null if it is gone. */
+  /**
+   * Appends a message to the inbox of a job. The reply is 1, 0 for a repeated id, or null if the
+   * job is gone or has closed its inbox. The message then becomes a dead letter.
+   */
   send<Message>(
     task: Task<unknown, unknown, Message>,
     job: JobId,
@@ -206,9 +215,10 @@ export class Transaction {
   ): this {
     checkTask(task);
     checkSend(options);
-    this.#add(
-      sendWords(task.topic, job, storedMessage(task, message, this.#warnings), options.id),
-    ).tasks.push({ task, hasTtl: false });
+    this.#add(sendWords(task.topic, job, storedMessage(task, message), options.id)).tasks.push({
+      task,
+      hasTtl: false,
+    });
     return this;
   }
 
@@ -298,6 +308,8 @@ export class Transaction {
     this.#commands = earlier.#commands.concat(this.#commands);
     this.publications = earlier.publications.concat(this.publications);
     this.tasks = earlier.tasks.concat(this.tasks);
+    this.locks = earlier.locks.concat(this.locks);
+    earlier.locks = [];
     earlier.tasks = [];
     earlier.#watched = [];
     earlier.#commands = [];
@@ -342,14 +354,6 @@ export class Transaction {
     return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids, ...flags] : undefined);
   }
 
-  /** Only the transaction of a job knows its client before the commit. */
-  get #warnings(): Warnings {
-    const warnOnce = (key: string, message: string): void => {
-      this.#valueChecks.push((values) => values.ofTasks.warnOnce(key, message));
-    };
-    return this.values?.ofTasks ?? { warnOnce };
-  }
-
   /** Puts a value at `command[index]`. The caller may change it before the commit, so it is encoded now. */
   #addWithValue(command: Word[], index: number, use: Use, encode: (isExact: boolean) => Encoded): this {
     this.#checkOpen();
@@ -370,8 +374,9 @@ export class Transaction {
 
   #add(command: Word[] | undefined): this {
     this.#checkOpen();
-    if (command) this.#commands.push(command);
+    if (!command) return this;
     this.onCommand?.(command);
+    this.#commands.push(command);
     return this;
   }
 

@@ -1,6 +1,6 @@
 // Writes and reads the bodies, steps, signals, results and progress of one client.
 //
-// A value that would not come back equal gets one warning. With `exactValues`, it is refused.
+// A value that would not come back equal is refused. With `exactValues: false`, it gets one warning.
 
 import { types } from "node:util";
 import { word } from "./arguments.js";
@@ -52,9 +52,6 @@ export function encodeValue(value: unknown, isExact: boolean): Encoded {
   return { word: Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]), changes };
 }
 
-/** Gets the warnings about the values of a task. */
-export type Warnings = Pick<Values, "warnOnce">;
-
 export class Values {
   readonly isExact: boolean;
   readonly #warn: (message: string) => void;
@@ -91,7 +88,7 @@ export class Values {
     const text = `not come back equal: it ${faults.join(", and ")}. Convert it to plain JSON`;
     if (this.isExact) throw new InexactError(`${subject} would ${text}`);
     for (const { kind } of news) this.#warned.add(`${use} ${kind}`);
-    this.#warn(`${subject} will ${text}; with exactValues: true, such a value is refused`);
+    this.#warn(`${subject} will ${text}; without exactValues: false, such a value is refused`);
     return word;
   }
 

@@ -1,7 +1,6 @@
 // What the shared scenarios in tests/libraries/apps leave out: bad input, and the ways of Node.js.
 
 import assert from "node:assert/strict";
-import { AsyncLocalStorage } from "node:async_hooks";
 import { App, defineTask } from "quorate";
 import { freePort, poll } from "./nodes.mjs";
 import { aborted, nodeTest } from "./support.mjs";
@@ -92,18 +91,6 @@ nodeTest("a test gets the error itself, unless a retry has succeeded", async ({ 
   await app.runUntilEmpty(q, { throwErrors: false });
   await q.task(task).submit(99);
   await assert.rejects(app.runUntilEmpty(q), (thrown) => thrown === error);
-});
-
-nodeTest("each job starts in the context of the run", async ({ q, name }) => {
-  const storage = new AsyncLocalStorage();
-  const seen = [];
-  const app = new App().handler(defineTask(name, { keep }), () => {
-    seen.push(storage.getStore());
-    storage.enterWith("job");
-  });
-  await q.publishMany(name, Array(20).fill(1));
-  await storage.run("run", () => app.runUntilEmpty(q));
-  assert.deepEqual(seen, Array(20).fill("run"));
 });
 
 nodeTest("the outcome of a pending result waits for its reply", async ({ q, name, open, proxy }) => {

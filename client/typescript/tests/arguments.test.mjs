@@ -152,7 +152,7 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
   const calls = [connect(via.url, { signal, onWarning: ignore })];
   for (const object of [other, other.job(name, 1), lock]) {
     for (const method of methodsOf(object).filter(
-      (each) => !["close", "addHook", "job", "worker", "task", "sendSignal"].includes(each),
+      (each) => !["close", "addHook", "job", "worker", "task", "bind", "sendSignal"].includes(each),
     )) {
       const options = method.startsWith("configure") ? { signal, maxLength: 1 } : { signal };
       const list = method === "history" && object !== other ? [] : lists[method];

@@ -57,16 +57,3 @@ nodeTest("the reason says how to discard a wrong message", async ({ q, name }) =
   await worker.runUntilEmpty();
   assert.equal(await handle.result(), "right");
 });
-
-nodeTest("a commit warns of each message that nobody gets", async ({ q, name, warnings }) => {
-  const task = defineTask(name, { keep: HOUR });
-  const waiting = await q.task(task).submit(1, { delay: HOUR });
-  await q.task(task).submit(1);
-  const worker = q.task(task).worker(async (job) => {
-    await job.step("send", () => void job.transaction.send(task, 12345, "lost"));
-    job.transaction.send(task, 12346, "lost").send(task, waiting.id, "kept");
-  });
-  await worker.runUntilEmpty();
-  const receivers = warnings.map(([text]) => /message for job (\d+)/.exec(text)[1]);
-  assert.deepEqual(receivers, ["12345", "12346"]);
-});

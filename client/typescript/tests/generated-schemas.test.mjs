@@ -1,4 +1,4 @@
-// A value of a random schema arrives as Zod itself parses it, or is refused, or gets a warning.
+// A value of a random schema arrives as Zod itself parses it, without what Zod strips, or is refused.
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
@@ -26,10 +26,11 @@ const hasFrozenPart = (value) =>
   value instanceof Object && (Object.isFrozen(value) || Object.values(value).some(hasFrozenPart));
 
 /** Returns the value as a body, a step, and a result that is read twice; or nothing if it is refused. */
-async function travel(q, topic, schema, value) {
+async function travel(q, topic, schema, value, isRisky) {
   const tasks = q.task(defineTask(topic, { keep: 60_000, history: false, body: schema, result: schema }));
   const handle = await tasks.submit(value).catch((error) => assert(error instanceof TypeError, error));
   if (!handle) return undefined;
+  assert.doesNotMatch(String((await handle.info()).body), isRisky ? /^$/ : /stripped/);
   const seen = [];
   const worker = tasks.worker(async (job) => {
     seen.push(job.data, await job.step("step", () => value, { returns: schema }));
@@ -45,7 +46,7 @@ async function travel(q, topic, schema, value) {
 
 for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
   nodeTest(`values of random schemas of ${version}`, async ({ t, q, name, warnings }) => {
-    const counts = { arrived: 0, warned: 0, refused: 0 };
+    const counts = { arrived: 0, refused: 0 };
     const cases = SEEDS.length * CASES_PER_SEED;
     let ids = 0;
     for (const seed of new Set([...Array(cases).keys(), ...KNOWN_SEEDS])) {
@@ -54,17 +55,14 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
       const input = () => make(randomOf(-seed));
       const value = input();
       const label = `seed ${seed}: ${inspect(value, { depth: null })}`;
-      const seen = await travel(q, `${name}-${seed}`, schema, value);
+      const seen = await travel(q, `${name}-${seed}`, schema, value, isRisky);
       assert.deepEqual(value, input(), `the caller's value has changed; ${label}`);
       assert(!hasFrozenPart(value), `the caller's value is frozen; ${label}`);
 
-      // A change in place gets a warning too, but the value must still arrive as Zod parses it.
-      const warning = warnings
-        .splice(0)
-        .find(([text]) => text.startsWith("the body") && !/changes it in place at \S*\.n\. /.test(text));
-      if (!seen || warning) {
-        assert(isRisky, `${warning ?? "refused"}; ${label}`);
-        counts[seen ? "warned" : "refused"]++;
+      assert.deepEqual(warnings, [], label);
+      if (!seen) {
+        assert(isRisky, `refused; ${label}`);
+        counts.refused++;
         continue;
       }
       const expected = comparable(schema.parse(input()));
@@ -73,6 +71,6 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
       counts.arrived++;
     }
     t.diagnostic(inspect(counts));
-    assert(counts.arrived > cases * 0.6 && counts.warned > 0 && counts.refused > 0, inspect(counts));
+    assert(counts.arrived > cases * 0.6 && counts.refused > 0, inspect(counts));
   });
 }

@@ -44,22 +44,6 @@ nodeTest("a deadlock of jobs is no failure", async ({ q, name, stored }) => {
   assert.equal(await q.get(name), "2");
 });
 
-nodeTest("a plain lock around the transaction gives one warning", async ({ q, name, stored, warnings }) => {
-  q.worker(name, async (job) => {
-    await q.withLock(name, () => job.text() === "inside" && job.transaction.increment(name));
-    job.transaction.increment(name);
-  }).run();
-  for (const [body, count] of [
-    ["outside", 0],
-    ["inside", 1],
-  ]) {
-    await q.publishMany(name, [body, body]);
-    await untilDone(stored);
-    assert.equal(warnings.length, count);
-  }
-  assert.match(warnings[0][0], /use job\.lock/);
-});
-
 nodeTest("only failures count, also for the delay", async ({ q, name, stored }) => {
   await q.configureTopic(name, { maxFailures: 2 });
   await q.publish(name, "m");
@@ -137,11 +121,12 @@ nodeTest("each job has a fresh context", async ({ q, name, stored }) => {
   await q.publishMany(name, Array(20).fill("m"));
   const handle = (job) => {
     seen.push(storage.getStore());
-    storage.enterWith(job.id);
+    job.onOutcome(() => seen.push(storage.getStore()));
+    return Promise.resolve().then(() => storage.enterWith(job.id));
   };
-  storage.run("outer", () => q.worker(name, handle, { concurrency: 2 }).run());
+  storage.run("request", () => q.worker(name, handle, { concurrency: 2 }).run());
   await untilDone(stored);
-  assert.deepEqual(seen, Array(20).fill("outer"));
+  assert.deepEqual(seen, Array(40).fill(undefined));
 });
 
 nodeTest(
@@ -232,19 +217,13 @@ nodeTest("a lock without await fails its job", async ({ q, name, stored, warning
 
 nodeTest("a lock in another shard is refused at once", async ({ open }) => {
   const { url } = await startCluster(server(), { shards: 2 });
-  await (await open(url)).publish("{b}jobs", "m");
   const q = await open(url);
   await q.lock("a");
-  const seen = [];
-  q.worker("{b}jobs", async (job) => {
-    for (const name of ["a", "{b}a", "c", "d"]) {
-      seen.push(await job.lock(name, { wait: 0 }).then(() => "ok", String));
-    }
-    job.transaction.set("b", "done");
-  }).run();
-  await poll("four calls", () => seen.length >= 4);
-  assert.match(seen.join(), /^UsageError.*with \{b\},ok,ok,UsageError.*with \{b\}$/);
-  await poll("the commit", () => q.get("b"));
+  const ends = [];
+  q.worker("{b}jobs", (job) => job.lock(job.text(), { wait: 0 }).then(() => "ok")).run();
+  for (const name of ["a", "{b}a", "c", "d"])
+    ends.push(await (await q.submit("{b}jobs", name)).result().catch(String));
+  assert.match(ends.join(), /^JobFailedError.*with \{b\},ok,ok,JobFailedError.*with \{b\}$/);
 });
 
 nodeTest("a worker asks once for the shard of a lock", async ({ q, name, open, proxy, stored }) => {

@@ -31,7 +31,7 @@ nodeTest("the body of a schedule keeps a large integer", async ({ q, name }) => 
 
 nodeTest("a number out of range does not become Infinity", async ({ q, name }) => {
   q.worker(name, () => {}, { json: true }).run();
-  for (const body of ["1e999", "[-1.5E+400]", "9".repeat(400)]) {
+  for (const body of ["1e999", "[-1.5E+400]", `${"9".repeat(400)}.5`]) {
     const job = await q.submit(name, body);
     await assert.rejects(job.result(), { name: "JobFailedError", reason: /out of range/ });
     await q.set(`${name}{${name}}:result:${job.id}`, `json:${body}`);

@@ -203,7 +203,7 @@ test("imports run one way, also those of types", () => {
   };
   const files = readdirSync(new URL("../src", import.meta.url), { recursive: true });
   for (const file of files.filter((name) => name.endsWith(".ts"))) visit(file, []);
-  assert.ok(done.has(join("worker", "worker.ts")));
+  assert.ok(done.has(join("app", "worker.ts")));
 });
 
 // A client connects only at its first call.

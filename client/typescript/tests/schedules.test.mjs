@@ -42,6 +42,32 @@ nodeTest("a new rule replaces the old one, and a missing tick is restored", asyn
   assert.deepEqual(JSON.parse(await q.get(keyOf(name, "schedule"))).rule, { every: 300 });
 });
 
+nodeTest("a run that other time-zone data has planned is not repeated", async ({ q, name, stored }) => {
+  const own = new Date(Math.floor(Date.now() / 60_000) * 60_000 + 3_600_000);
+  const rule = makeRule({
+    cron: `${own.getUTCMinutes()} ${own.getUTCHours()} * * *`,
+    timezone: "Africa/Abidjan",
+  });
+  const tomorrow = own.getTime() + 86_400_000;
+  // The other data is an hour early: for today's run, and then for tomorrow's.
+  for (const [topic, next, expected, jobs] of [
+    [`${name}-a`, Date.now(), tomorrow, 1],
+    [`${name}-b`, tomorrow - 3_600_000, tomorrow - 3_600_000, 0],
+  ]) {
+    await q.set(keyOf(topic, "schedule"), JSON.stringify({ rule, next }));
+    await q.pauseTopic(topic);
+    void q
+      .worker(topic, () => {})
+      .schedule("s", rule)
+      .run();
+    await poll("the next tick", async () => {
+      for await (const tick of q.jobs(keyOf(topic, "ticks"))) if (Number(tick.body) === expected) return true;
+    });
+    const [schedule] = await q.schedules(topic);
+    assert.deepEqual([schedule.next.getTime(), await stored(topic)], [expected, jobs]);
+  }
+});
+
 nodeTest("a foreign value in the key is named", async ({ q, name }) => {
   for (const value of ["text", '{"rule": {"every": 0}, "next": 1}', '{"rule": {"cron": "*"}, "next": 1}']) {
     await q.set(keyOf(name, "schedule"), value);

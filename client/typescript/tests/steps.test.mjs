@@ -12,7 +12,7 @@ nodeTest("a step whose reply is lost commits once", async ({ q, name, open, prox
       await job.lock(name);
       job.transaction.increment(name);
       if (runs++ === 0) lossy.mode = "drop-reply";
-      return new Date(0);
+      return new Date(0).toISOString();
     });
   const handle = await q.submit(name, "");
   await (await open(lossy.url)).worker(name, handler, { detached: true }).runUntilEmpty();

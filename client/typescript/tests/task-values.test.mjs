@@ -1,10 +1,10 @@
-// What JSON would change under a schema gets a warning, and a mistake shows before a function runs.
+// What JSON would change under a schema is refused, what it strips is not stored,
+// and a mistake shows before a function runs.
 
 import assert from "node:assert/strict";
 import { defineTask, Transaction } from "quorate";
 import { z as z4 } from "zod";
 import { z as z3 } from "zod/v3";
-import { poll } from "./nodes.mjs";
 import { nodeTest } from "./support.mjs";
 
 const keep = 3_600_000;
@@ -15,26 +15,26 @@ function assertWarnings(warnings, ...patterns) {
 }
 
 for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
-  nodeTest(`${version}: each use warns once of a part that changes`, async ({ q, name, warnings }) => {
+  nodeTest(`${version}: each use refuses a part that changes`, async ({ q, name }) => {
     const schema = z.object({ at: z.coerce.date(), id: z.number().default(Math.random), extra: z.unknown() });
     const task = defineTask(name, { keep, body: schema, result: schema, message: schema });
+    const tasks = q.task(task);
     const value = { stripped: new Date(), at: new Date(), extra: [new Date()] };
-    await q.task(task).submit({ ...value, extra: 1 });
-    assertWarnings(warnings);
-    for (let round = 0; round < 2; round++) {
-      await (await q.task(task).submit(value)).send(value);
-      await q.commit(new Transaction().submit(task, { ...value, extra: new Error("lost") }));
+    const fault = /would not come back equal: it has an instance of Date at \.extra\[0\]/;
+    await assert.rejects(tasks.submit(value), fault);
+    assert.throws(() => new Transaction().submit(task, value), fault);
+    for (const handler of [(job) => job.step("a", () => value, { returns: schema }), () => value]) {
+      const handle = await tasks.submit({ ...value, extra: 1 });
+      await assert.rejects(handle.send(value), fault);
+      await tasks.worker(handler).runUntilEmpty();
+      await assert.rejects(handle.result(), { reason: fault });
     }
-    const handler = (job) => job.step(`step ${job.id}`, () => value, { returns: schema }).then(() => value);
-    await q.task(task).worker(handler).runUntilEmpty();
-    assertWarnings(
-      warnings,
-      /body.*Date at \.extra\[0\]/,
-      /message.*Date/,
-      /body.*Error at \.extra/,
-      /step.*Date/,
-      /result.*Date/,
-    );
+  });
+
+  nodeTest(`${version}: a random output is refused, but not one from the clock`, async ({ q, name }) => {
+    const tasksWith = (part) => q.task(defineTask(name, { keep, body: z.string().transform(part) }));
+    await assert.rejects(tasksWith(Math.random).submit("a"), /would differ in each delivery/);
+    await tasksWith(Date.now).submit("a");
   });
 
   nodeTest(
@@ -72,68 +72,53 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
     await assert.rejects(run(shared, undefined), { reason: /paid\.at: / });
     assert.equal(runs, 0);
     assertWarnings(warnings.splice(0), /is rejected/, /is rejected/, /is rejected/);
+    const sometimes = z.object({ days: z.array(z.date()).optional() });
     await run(
       z.preprocess(() => new Date(0), z.date()),
-      z.object({ runs: z.date().or(z.coerce.date()) }),
+      sometimes,
     );
-    const readers = [
-      z.string(),
-      z.string().datetime().transform(Date.parse),
-      z.preprocess(String, z.string()),
-    ];
-    for (const reader of readers) await run(undefined, z.object({ at: z.date().or(reader).optional() }));
     assertWarnings(warnings);
-    const sometimes = z.object({ days: z.array(z.date()).optional() });
-    await run(sometimes, sometimes);
-    assertWarnings(warnings, /may make its job a dead letter: days: /);
   });
 
-  nodeTest(`${version}: a Date in any part warns before the step runs`, async ({ q, name, warnings }) => {
-    const kind = (text, fields) => z.object({ kind: z.literal(text), ...fields });
-    const date = z.date();
-    const schemas = {
-      union: z.union([date, z.number()]),
-      mail: z.union([date, z.string().email(), z.number().transform(String)]),
-      objects: z.union([z.string(), z.object({ at: date })]),
-      tagged: z.discriminatedUnion("kind", [kind("open"), kind("paid", { at: date })]),
-      intersection: z.object({}).and(z.object({ at: date })),
-      lazy: z.lazy(() => date),
-      branded: date.brand("day"),
-      catchall: z.object({}).catchall(date),
-      rest: z.tuple([z.number()]).rest(date),
-      required: z.object({ at: date.optional() }).required().partial(),
-    };
-    const tasks = q.task(defineTask(name, { keep }));
-    const handle = await tasks.submit(1);
+  nodeTest(`${version}: no use stores what the schema strips`, async ({ q, name, warnings }) => {
+    const schema = z.object({ user: z.string() });
+    const tasks = q.task(defineTask(name, { keep, body: schema, result: schema, message: schema }));
+    const form = { user: "ada", password: "secret" };
+    const handle = await tasks.submit(form);
+    await handle.send(form);
     const worker = tasks.worker(async (job) => {
-      for (const [field, schema] of Object.entries(schemas)) {
-        const returns = z.object({ [field]: schema }).optional();
-        const work = async () => {
-          await poll(`the warning for ${field}`, () => warnings.length);
-          assertWarnings(warnings.splice(0), RegExp(`may make its job a dead letter: ${field}\\b.*a Date`));
-        };
-        await job.step(field, work, { returns });
-      }
+      await job.receive("message");
+      await job.step("step", () => form, { returns: schema });
+      return form;
     });
     await worker.runUntilEmpty();
-    assert.equal(await handle.result({ timeout: 1000 }), null);
+    const [{ body, result, entries }] = await handle.history();
+    const stored = [body, result, ...entries.map(({ value }) => value)].join();
+    assert.deepEqual([stored.match(/ada/g).length >= 4, /secret/.test(stored)], [true, false], stored);
+    assert.deepEqual([form.password, warnings], ["secret", []]);
   });
 
-  nodeTest(`${version}: a schema that changes its input warns once`, async ({ q, name, warnings }) => {
-    const user = z.object({ name: z.string() });
+  nodeTest(`${version}: a field is stored only if a reader needs it`, async ({ q, name }) => {
+    const user = z.object({ user: z.string() });
+    const form = { user: "ada", password: "secret" };
+    const kept = { user: "ada" };
     const dropPassword = (value) => (delete value.password, value);
-    const schema = z.object({ user: z.preprocess(dropPassword, user) });
-    const tasks = q.task(defineTask(name, { keep, body: schema, result: schema, message: schema }));
-    await tasks.submit({ user: { name: "Ada" } });
-    assertWarnings(warnings);
-    const value = { user: { name: "Ada", password: "secret" } };
-    for (let round = 0; round < 2; round++) await (await tasks.submit(value)).send(value);
-    const handler = (job) => job.step("s", () => value, { returns: schema }).then(() => value);
-    await tasks.worker(handler).runUntilEmpty();
-    const uses = ["body", "message", "step", "result"];
-    assertWarnings(warnings, ...uses.map((use) => RegExp(`${use}.* in place at \\.user\\.password`)));
-    assert.doesNotMatch(String(warnings), /secret/);
-    assert.equal(value.user.password, "secret");
+    const price = z.object({ currency: z.string().default("EUR") });
+    const cases = [
+      [z.array(z.object({ by: user })), [{ by: form }, { by: form }], [{ by: kept }, { by: kept }]],
+      [z.record(z.string(), user), { a: form }, { a: kept }],
+      [z.preprocess(dropPassword, user.passthrough()), form, kept],
+      [user.transform(({ user }) => user), form, kept],
+      [z.object({ by: user }).transform(({ by }) => [by]), { by: form, a: 1 }, { by: kept }],
+      [user.transform((it) => ({ ...it, at: Date.now() })).transform((it) => [it]), form, kept],
+      [user.passthrough(), form, form],
+      // A later deploy may change the default.
+      [price.transform(({ currency }) => currency), { currency: "EUR", a: 1 }, { currency: "EUR" }],
+    ];
+    for (const [body, given, expected] of cases) {
+      const handle = await q.task(defineTask(name, { keep, body })).submit(given);
+      assert.deepEqual(JSON.parse((await handle.info()).body), expected);
+    }
   });
 
   nodeTest(`${version}: a schema that accepts a value only once stores it`, async ({ q, name }) => {
@@ -147,21 +132,13 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
   });
 }
 
-nodeTest("an argument that a step or a sleep drops gets one warning", async ({ q, name, warnings }) => {
-  await q.publish(name, "1");
-  const worker = q.worker(name, async (job) => {
-    for (const step of "ab") await job.step(step, () => 1, 5);
-    await job.sleep("pause", keep, "minutes");
-  });
-  await worker.runUntilEmpty();
-  assertWarnings(warnings, /job\.step passes no arguments/, /job\.sleep uses only/);
-});
-
-nodeTest("the steps of each task have their own warning", async ({ q, name, warnings }) => {
-  for (const topic of [`${name} a`, `${name} b`]) {
-    const tasks = q.task(defineTask(topic, { keep }));
-    await tasks.submit(1);
-    await tasks.worker((job) => job.step("s", () => new Date(), { returns: z4.unknown() })).runUntilEmpty();
+nodeTest("an argument that a step or a sleep would drop makes a dead letter", async ({ q, name }) => {
+  for (const [handler, reason] of [
+    [(job) => job.step("a", assert.fail, 5), /job\.step passes no arguments/],
+    [(job) => job.sleep("pause", 5, "minutes").catch(() => {}), /job\.sleep takes only/],
+  ]) {
+    const handle = await q.submit(name, "1");
+    await q.worker(name, handler).runUntilEmpty();
+    await assert.rejects(handle.result(), { reason });
   }
-  assertWarnings(warnings, /step.*Date/, /step.*Date/);
 });

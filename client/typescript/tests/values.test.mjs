@@ -1,4 +1,5 @@
-// A body, step, signal, result or progress comes back equal, gets one warning, or is refused.
+// A body, step, signal, result or progress comes back equal or is refused. With
+// `exactValues: false`, it gets one warning instead.
 
 import assert from "node:assert/strict";
 import { inspect, isDeepStrictEqual } from "node:util";
@@ -8,7 +9,7 @@ import { integerDigits, nested, pick, randomOf, scalar, SEEDS } from "./random-v
 import { nodeTest } from "./support.mjs";
 
 const json = { json: true };
-const exactValues = true;
+const inexact = { exactValues: false };
 const isRefusal = (error) => error instanceof TypeError || error.name === "JobFailedError";
 
 class Order {
@@ -108,8 +109,8 @@ for (const [way, send] of Object.entries(WAYS)) {
       const warnings = [];
       const onWarning = (message) => /will not come back equal/.test(message) && warnings.push(message);
       const [plain, exact] = [
+        await open(undefined, { onWarning, ...inexact }),
         await open(undefined, { onWarning }),
-        await open(undefined, { onWarning, exactValues }),
       ];
       const value = valueOf(seed);
       const context = `seed ${seed}: ${inspect(value, { depth: null })}`;
@@ -130,9 +131,9 @@ for (const [way, send] of Object.entries(WAYS)) {
 nodeTest(
   "each type that JSON changes gets one warning, or is refused",
   async ({ name, open, stored, warnings }) => {
-    const exact = await open(undefined, { exactValues });
+    const exact = await open();
     for (const make of CHANGED) {
-      const q = await open();
+      const q = await open(undefined, inexact);
       for (const body of [{ a: [make()] }, make()]) {
         await assert.rejects(exact.publish(`${name}-exact`, body, json), /^TypeError: /, String(make));
         // This one was always refused.
@@ -153,14 +154,15 @@ nodeTest(
   },
 );
 
-nodeTest("a type that has had its warning hides no other one", async ({ q, name, warnings }) => {
+nodeTest("a type that has had its warning hides no other one", async ({ open, name, warnings }) => {
+  const q = await open(undefined, inexact);
   for (const body of [[new Date()], [new Date(), /a/, new Order()], [/a/]]) await q.publish(name, body, json);
   const types = warnings.map(([message]) => String(message.match(/(?<=instance of )\w+/g)));
   assert.deepEqual(types, ["Date", "RegExp,Order"]);
 });
 
 nodeTest("ordinary variants of plain values are accepted", async ({ name, open }) => {
-  const q = await open(undefined, { exactValues });
+  const q = await open();
   for (const [value, expected] of [
     [undefined, null],
     [{ a: undefined, b: -0 }, { b: 0 }],
@@ -180,7 +182,8 @@ nodeTest("ordinary variants of plain values are accepted", async ({ name, open }
   }
 });
 
-nodeTest("a step with a Date warns once, or makes a dead letter", async ({ q, name, open, warnings }) => {
+nodeTest("a step with a Date warns once, or makes a dead letter", async ({ name, open, warnings }) => {
+  const q = await open(undefined, inexact);
   const handler = (job) => job.step(`now ${job.id}`, () => ({ at: new Date(0) }));
   for (let count = 0; count < 2; count++)
     assert.deepEqual(await resultOf(q, name, handler), { at: "1970-01-01T00:00:00.000Z" });
@@ -190,11 +193,11 @@ nodeTest("a step with a Date warns once, or makes a dead letter", async ({ q, na
     warnings.map(([message]) => fault.test(message)),
     [true],
   );
-  await assert.rejects(resultOf(await open(undefined, { exactValues }), name, handler), { reason: fault });
+  await assert.rejects(resultOf(await open(), name, handler), { reason: fault });
 });
 
 nodeTest("exactValues covers each call that takes a value", async ({ name, open, stored }) => {
-  const q = await open(undefined, { exactValues });
+  const q = await open();
   const date = new Date(0);
   const refusal = /would not come back equal/;
   await assert.rejects(q.submit(name, date, json), refusal);
@@ -215,8 +218,9 @@ nodeTest("exactValues covers each call that takes a value", async ({ name, open,
   );
 });
 
-nodeTest("exactValues reads each large integer as a bigint", async ({ q, name, open }) => {
-  const exact = await open(undefined, { exactValues });
+nodeTest("exactValues reads each large integer as a bigint", async ({ name, open }) => {
+  const q = await open(undefined, inexact);
+  const exact = await open();
   const text = "[9007199254740991, 9007199254740992, -1234567890123456800, 1234567890123456789, 1e+20]";
   const read = (client) => bodyOf(client, name, () => q.publish(name, text));
   assert.deepEqual(await read(exact), [

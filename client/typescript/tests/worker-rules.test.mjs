@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Decision } from "../dist/worker/rules/decision.js";
-import { LockWaits } from "../dist/worker/rules/lock-waits.js";
 import { failsForGood, isFailure, nackFor } from "../dist/worker/rules/outcome.js";
 import { Overlap } from "../dist/worker/rules/overlap.js";
 import { fetchCount, limitsIn, Prefetch } from "../dist/worker/rules/prefetch.js";
@@ -47,17 +46,6 @@ const CHECKS = {
       standing: () => decision.standing?.kind,
       decide: (call) => decision.decide(outcomeOf(call)).kind,
       overrule: (call) => decision.overrule(outcomeOf(call))?.kind,
-    });
-  },
-  lock_waits({ calls }) {
-    const waits = new LockWaits();
-    checkCalls(calls, {
-      begin_wait: ({ lock, lockWait, now }) => waits.beginWait(lock, lockWait, now),
-      note_grant: ({ lock }) => waits.noteGrant(lock),
-      note_refusal: ({ lock, waited, token, now, random }) =>
-        waits.noteRefusal(lock, waited, token, now, random),
-      begin_long_wait: ({ slots, isFull, now }) => waits.beginLongWait(slots, isFull, now),
-      end_long_wait: () => waits.endLongWait(),
     });
   },
   overlap({ calls }) {

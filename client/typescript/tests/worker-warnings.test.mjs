@@ -1,7 +1,6 @@
 // The warnings about messages in job.transaction that will not do what their author expects.
 
 import assert from "node:assert/strict";
-import { Reject } from "quorate";
 import { nodeTest } from "./support.mjs";
 
 /** Runs two jobs, and expects one warning that matches, or none. */
@@ -41,30 +40,4 @@ warningTest("neither a key nor a message in a step warns", null, async (job) => 
     job.transaction.publish("mails", "");
   });
   await job.waitFor("approval");
-});
-
-const OWN_NAME = /publishes a job with its own name "poll:7", which is a duplicate/;
-
-for (const option of ["name", "id"]) {
-  const publish = (job) => void job.transaction.publish(job.topic, "", { delay: 1, [option]: job.name });
-  warningTest(`the own name as a successor's ${option} warns`, OWN_NAME, publish);
-  warningTest(`the own name as ${option} in a step warns`, OWN_NAME, (job) =>
-    job.step("next", () => publish(job)),
-  );
-}
-
-warningTest("another name or topic does not warn", null, (job) => {
-  job.transaction.publish(job.topic, "", { name: `${job.name}:2` });
-  job.transaction.publish(job.topic, "", { headers: { name: job.name } });
-  job.transaction.publish("other", "", { name: job.name });
-});
-
-nodeTest("a dead letter that publishes its own name warns", async ({ q, name, warnings, stored }) => {
-  await q.publish(name, "", { name: "poll:7" });
-  await q.worker(name, () => Promise.reject(new Reject("no"))).runUntilEmpty();
-  await q
-    .worker(`${name}.dlq`, (job) => job.transaction.publish(name, "", { name: "poll:7" }))
-    .runUntilEmpty();
-  assert.equal(await stored(), 0);
-  assert.match(warnings.at(-1)[0], OWN_NAME);
 });

@@ -8,6 +8,7 @@ import {
   Client,
   defineTask,
   LockTimeoutError,
+  Postpone,
   Reject,
   Retry,
 } from "../../../client/typescript/dist/index.js";
@@ -60,20 +61,54 @@ const VERBS = {
   large: (_, bytes) => "x".repeat(Number(bytes)),
   spawn: async (job, topic, body) => (await job.spawn("child", taskOf(topic), body)).result(),
   follow: (job, topic, body) => job.transaction.submit(taskOf(topic), body, { unique: body }),
+  next(job, topic, rest) {
+    const [body, options] = named(rest);
+    if (job.client) job.transaction.submit(taskOf(topic), body, options);
+    else job.transaction.publish(topic, body, { json: true });
+  },
+  direct: (job, topic, rest) => job.client.task(taskOf(topic)).submit(...named(rest)),
+  send: (job, topic, id) => job.transaction.send(taskOf(topic), id, "hello"),
+  async many(job, topic, bodies) {
+    const children = await job.spawnMany("part", taskOf(topic), bodies.split(","));
+    await job.join(children);
+    return (await Promise.all(children.map((child) => child.result()))).join();
+  },
+  step: (job, name, body) => job.step(name, () => obey(job, body)),
+  under: (job, name, body) => job.client.withLock(name, () => obey(job, body)),
+  add: async (job, key) => job.transaction.set(key, Number(await job.client.get(key)) + 1),
+  obey: async (job, key) => obey(job, await job.client.get(key)),
+  postpone: (_, ms) => Promise.reject(new Postpone(Number(ms))),
+  exit: () => Promise.reject(undefined),
 };
 
-function obey(job, body) {
-  const [verb, argument, ...rest] = body.split(" ");
-  return VERBS[verb](job, argument, rest.join(" "));
+function named(text) {
+  const [name, ...body] = text.split(" ");
+  return [body.join(" "), { name: name === "-" ? undefined : name }];
+}
+
+async function obey(job, body) {
+  let result;
+  for (const part of body.split(" ; ")) {
+    const [verb, argument, ...rest] = part.split(" ");
+    result = await VERBS[verb](job, argument, rest.join(" "));
+  }
+  return typeof result === "string" ? result : body;
+}
+
+function plainBody(job) {
+  return job.text().startsWith('"') ? JSON.parse(job.text()) : "pass";
 }
 
 async function handle(job) {
-  const { topic, data: body, attempt, failures } = job;
+  const { topic, attempt, failures, group = null } = job;
+  const body = job.client ? job.data : plainBody(job);
   const times = { scheduled_at_ms: job.scheduledAt?.getTime() ?? null, at_ms: Date.now() };
-  report("began", { topic, body, attempt, failures, ...times });
+  const key = job.client ? job.idempotencyKey("") : null;
+  const unread = job.headers["quorate-unread"] ?? null;
+  report("began", { topic, body, attempt, failures, group, key, unread, ...times });
   try {
     const result = await obey(job, body);
-    return typeof result === "string" ? result : body;
+    return job.client && result;
   } finally {
     report("ended", { topic, body });
   }
@@ -87,8 +122,10 @@ async function run(
   app,
   { tasks, until_empty, grace_ms, health_address, max_crashes, dead_ttl_ms, ...options },
 ) {
-  for (const { topic, concurrency, every_ms, ...others } of tasks) {
-    app.handler(taskOf(topic), handle, { concurrency, ...optionsOf(others) });
+  for (const { topic, concurrency, every_ms, plain, group, ...others } of tasks) {
+    const own = { concurrency, ...optionsOf(others) };
+    if (plain) app.handler(topic, handle, { ...own, group });
+    else app.handler(taskOf(topic), handle, own);
     if (every_ms) app.schedule(taskOf(topic), "tick", { every: every_ms, body: "pass" });
   }
   const q = new Client();

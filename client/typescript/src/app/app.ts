@@ -1,16 +1,16 @@
 // The public calls of an app.
 
-import { duration, flag, optionsCheck } from "../arguments.js";
+import { count, duration, flag, optionsCheck } from "../arguments.js";
 import type { Client } from "../client.js";
 import { UsageError } from "../errors.js";
-import type { AppHandlerOptions, ScheduleOptions } from "../options.js";
+import type { AppHandlerOptions, ScheduleOptions, TopicHandlerOptions } from "../options.js";
 import type { TaskJob } from "../tasks/job.js";
-import { checkTask, type Task } from "../tasks/task.js";
+import type { Task } from "../tasks/task.js";
 import type { Input, Output } from "../tasks/types.js";
-import type { Handler } from "../worker/worker.js";
+import type { Handler } from "../worker/context.js";
 import type { Health } from "./health.js";
-import { labelOfTask, Registry } from "./registry.js";
-import { AppRun, type RunOptions } from "./run.js";
+import { labelOf, Registry, type Target } from "./registry.js";
+import { AppRun } from "./run.js";
 
 const checkRun = optionsCheck<AppRunOptions>("concurrency", "only", "grace", "healthAddress", "signal");
 const checkUntilEmpty = optionsCheck<AppRunUntilEmptyOptions>("concurrency", "only", "throwErrors", "signal");
@@ -37,7 +37,7 @@ export interface AppRunUntilEmptyOptions extends Pick<AppRunOptions, "concurrenc
 }
 
 /**
- * Runs the handlers of many tasks in one process, with one limit and one stop. It needs no connection
+ * Runs the handlers of many tasks and topics in one process, with one limit and one stop. It needs no connection
  * until it runs, so any module can add to it.
  */
 export class App {
@@ -60,10 +60,19 @@ export class App {
   handler<Body, Result, Message>(
     task: Task<Body, Result, Message>,
     handler: (job: TaskJob<Output<Body>, Output<Message>>) => Input<Result> | PromiseLike<Input<Result>>,
-    options: AppHandlerOptions = {},
-  ): this {
-    this.#checkMayAdd(task);
-    this.#registry.addHandler(task, handler as unknown as Handler, options);
+    options?: AppHandlerOptions,
+  ): this;
+  /** Adds the handler of a plain topic with JSON bodies, which it finds in `job.data`. */
+  handler<Body = unknown>(
+    topic: string,
+    handler: Handler<Body>,
+    options: TopicHandlerOptions & { json: true },
+  ): this;
+  /** Adds the handler of a plain topic or a dead-letter queue. Each `group` of a topic can have one. */
+  handler(topic: string, handler: Handler, options?: TopicHandlerOptions): this;
+  handler(target: Target, handler: (job: never) => unknown, options: TopicHandlerOptions = {}): this {
+    this.#checkMayAdd(target);
+    this.#registry.addHandler(target, handler as Handler, options);
     return this;
   }
 
@@ -75,9 +84,12 @@ export class App {
     task: Task<Body>,
     name: string,
     options: ScheduleOptions<unknown> & Record<"body", Input<Body>>,
-  ): this {
-    this.#checkMayAdd(task);
-    this.#registry.addSchedule(task, name, options);
+  ): this;
+  /** Like `Worker.schedule`, for a plain topic. The body is JSON if its first handler has `json`. */
+  schedule(topic: string, name: string, options: ScheduleOptions<unknown>): this;
+  schedule(target: Target, name: string, options: ScheduleOptions<unknown>): this {
+    this.#checkMayAdd(target);
+    this.#registry.addSchedule(target, name, options);
     return this;
   }
 
@@ -112,7 +124,7 @@ export class App {
    * app has never run, its `run` returns at once.
    *
    * No further job starts. Jobs that still run after `grace` milliseconds, by default that of `run`, are
-   * requeued without a failure; their `signal` then aborts.
+   * requeued without a failure; their `signal` then aborts. Nor does an unexpected error count any longer.
    */
   async stop(options: { grace?: number | undefined } = {}): Promise<void> {
     checkStop(options);
@@ -131,15 +143,20 @@ export class App {
     return (await this.#run?.health()) ?? { alive: false, ready: false, reason: "the app is not running" };
   }
 
-  #checkMayAdd(task: Task): void {
-    checkTask(task);
+  #checkMayAdd(target: Target): void {
     if (this.#run)
-      throw new UsageError(`add the handler and schedules of ${labelOfTask(task.topic)} before the app runs`);
+      throw new UsageError(`add the handler and schedules of ${labelOf(target)} before the app runs`);
   }
 
-  async #untilStopped(client: Client, options: RunOptions, signal: AbortSignal | undefined): Promise<AppRun> {
+  async #untilStopped(
+    client: Client,
+    options: AppRunOptions & { untilEmpty?: boolean },
+    signal: AbortSignal | undefined,
+  ): Promise<AppRun> {
     if (this.#run) throw new UsageError("the app is already running; await app.stop() first");
-    const run = (this.#run = new AppRun(this.#registry, client, options));
+    const concurrency = count("concurrency", options.concurrency ?? 1);
+    const plans = this.#registry.plans(client, options.only, concurrency);
+    const run = (this.#run = new AppRun(plans, { ...options, concurrency }));
     this.#hasRun = true;
     this.#isStoppedEarly = false;
     await run.untilStopped(signal, () => (this.#run = undefined));

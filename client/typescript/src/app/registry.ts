@@ -1,37 +1,42 @@
 // The handlers and schedules of an app. They need no connection until the app runs.
 
-import { checkFunction, optionsCheck, positiveMillis, text } from "../arguments.js";
+import { checkFunction, optionsCheck, text } from "../arguments.js";
 import { Client } from "../client.js";
-import type { Core } from "../core.js";
 import { messageOf, UsageError } from "../errors.js";
-import type { AppHandlerOptions, ScheduleOptions } from "../options.js";
+import type { AppHandlerOptions, ScheduleOptions, TopicHandlerOptions } from "../options.js";
 import { Ticker } from "../schedules.js";
 import { Task } from "../tasks/task.js";
-import type { Settings } from "../worker/context.js";
-import { checkSchedule, type Handler } from "../worker/worker.js";
+import type { Handler } from "../worker/context.js";
+import type { Plan } from "./run.js";
+import { checkSchedule, HANDLER_OPTIONS, TOPIC_OPTIONS } from "./settings.js";
 
-const checkHandler = optionsCheck<AppHandlerOptions>(
-  "concurrency",
-  "timeLimit",
-  "lockWait",
-  "lease",
-  "detached",
-);
+const checkForTask = optionsCheck<AppHandlerOptions>(...HANDLER_OPTIONS, "lockWait");
+const checkForTopic = optionsCheck<TopicHandlerOptions>(...HANDLER_OPTIONS, "lockWait", ...TOPIC_OPTIONS);
 const checkDefaults = optionsCheck<AppHandlerOptions>("timeLimit", "lockWait", "lease", "detached");
 
-/** One task of an app, bound to a client. */
-export interface TaskPlan {
-  readonly core: Core;
-  readonly settings: Settings;
-  readonly tickers: Ticker[];
+/** A task, or the name of a plain topic. */
+export type Target = Task | string;
+
+interface Entry {
+  readonly target: Target;
+  readonly topic: string;
+  readonly handler: Handler;
+  readonly options: TopicHandlerOptions;
 }
 
-export function labelOfTask(topic: string): string {
-  return `the task ${JSON.stringify(topic)}`;
+function topicOf(target: Target): string {
+  if (target instanceof Task) return target.topic;
+  if (typeof target === "string") return target;
+  throw new TypeError("an app needs a task from defineTask, or the name of a topic");
+}
+
+export function labelOf(target: Target): string {
+  return `the ${target instanceof Task ? "task" : "topic"} ${JSON.stringify(topicOf(target))}`;
 }
 
 export class Registry {
-  readonly #handlers = new Map<string, { task: Task; handler: Handler; options: AppHandlerOptions }>();
+  /** By topic and group. */
+  readonly #handlers = new Map<string, Entry>();
   /** The options of each schedule, by topic and name. */
   readonly #schedules = new Map<string, Map<string, ScheduleOptions<unknown>>>();
 
@@ -52,19 +57,22 @@ export class Registry {
   }
 
   get tasks(): Task[] {
-    return Array.from(this.#handlers.values(), ({ task }) => task);
+    return [...this.#handlers.values()].map(({ target }) => target).filter((it) => it instanceof Task);
   }
 
-  addHandler(task: Task, handler: Handler, options: AppHandlerOptions): void {
-    const label = labelOfTask(task.topic);
+  addHandler(target: Target, handler: Handler, options: TopicHandlerOptions): void {
+    const label = labelOf(target);
+    const topic = topicOf(target);
     checkFunction(`the handler of ${label}`, handler);
-    naming(label, () => checkHandler(options));
-    if (this.#handlers.has(task.topic)) throw new UsageError(`${label} has two handlers; remove one`);
-    this.#handlers.set(task.topic, { task, handler, options: withDefaults(options, this.#defaults) });
+    naming(label, () => (target instanceof Task ? checkForTask : checkForTopic)(options));
+    const key = JSON.stringify([topic, options.group ?? "default"]);
+    if (this.#handlers.has(key)) throw new UsageError(`${label} has two handlers in one group; remove one`);
+    this.#handlers.set(key, { target, topic, handler, options: withDefaults(options, this.#defaults) });
   }
 
-  addSchedule({ topic }: Task, name: string, options: ScheduleOptions<unknown>): void {
-    const label = labelOfTask(topic);
+  addSchedule(target: Target, name: string, options: ScheduleOptions<unknown>): void {
+    const label = labelOf(target);
+    const topic = topicOf(target);
     text(`the name of a schedule of ${label}`, name);
     naming(`the schedule ${JSON.stringify(name)} of ${label}`, () => checkSchedule(options));
     const schedules = this.#schedules.get(topic) ?? new Map<string, ScheduleOptions<unknown>>();
@@ -73,54 +81,39 @@ export class Registry {
     this.#schedules.set(topic, schedules.set(name, { ...options }));
   }
 
-  /** Checks all tasks, also those that `only` leaves out. `stop` ends the schedules. */
-  plans(client: Client, only: unknown, concurrency: number, stop: AbortSignal): TaskPlan[] {
+  /** Checks all handlers, also those that `only` leaves out. */
+  plans(client: Client, only: unknown, concurrency: number): Plan[] {
     if (!(client instanceof Client))
       throw new TypeError("an app needs a client, as in app.run(await connect())");
-    for (const topic of this.#schedules.keys()) {
-      if (!this.#handlers.has(topic))
-        throw new UsageError(
-          `${labelOfTask(topic)} has a schedule but no handler; import the handler's module`,
-        );
+    const plans = Array.from(this.#handlers.values(), ({ target, handler, options }): Plan => {
+      const all = { ...options, concurrency: options.concurrency ?? concurrency };
+      return { ...naming(labelOf(target), () => client.bind(target, handler, all)), tickers: [] };
+    });
+    const plansOf = (topic: string): Plan[] => plans.filter((it) => it.settings.source.topic === topic);
+    for (const [topic, schedules] of this.#schedules) {
+      const plan = plansOf(topic).find((it) => it.settings.task) ?? plansOf(topic)[0];
+      if (!plan)
+        throw new UsageError(`${labelOf(topic)} has a schedule but no handler; import the handler's module`);
+      for (const [name, rule] of schedules) {
+        const label = `the schedule ${JSON.stringify(name)} of ${labelOf(plan.settings.task ?? topic)}`;
+        plan.tickers.push(naming(label, () => new Ticker(plan.core, plan.settings, name, rule)));
+      }
     }
-    if (this.#handlers.size === 0)
+    if (plans.length === 0)
       throw new UsageError("the app has no handler; import the modules that add handlers before it runs");
-    const plans = new Map<string, TaskPlan>();
-    for (const [topic, { task, handler, options }] of this.#handlers) {
-      const label = labelOfTask(topic);
-      const { lockWait = Infinity, ...others } = options;
-      if (lockWait !== Infinity) naming(label, () => positiveMillis("lockWait", lockWait));
-      const all = { ...others, concurrency: options.concurrency ?? concurrency };
-      const { core, settings } = naming(label, () => client.task(task).bind(handler, all));
-      const tickers = Array.from(this.#schedules.get(topic) ?? [], ([name, rule]) =>
-        naming(
-          `the schedule ${JSON.stringify(name)} of ${label}`,
-          () => new Ticker(core, stop, settings, name, rule),
-        ),
-      );
-      plans.set(topic, { core, settings: { ...settings, lockWait }, tickers });
-    }
-    return Array.from(this.#selected(only), (topic) => plans.get(topic)!);
-  }
-
-  #selected(only: unknown): Iterable<string> {
-    if (only === undefined) return this.#handlers.keys();
+    if (only === undefined) return plans;
     if (!Array.isArray(only)) throw new TypeError("only must be an array of tasks or topics");
     if (only.length === 0) throw new UsageError("the 'only' option is empty; leave it out to run all");
-    const topics = Array.from(only as (Task | string)[], (it) =>
-      it instanceof Task ? it.topic : text("a topic in only", it),
-    );
-    for (const topic of topics) {
-      if (!this.#handlers.has(topic))
-        throw new UsageError(
-          `the 'only' option lists ${labelOfTask(topic)}, but the app has no handler for it`,
-        );
-    }
-    return new Set(topics);
+    const selected = (only as Target[]).flatMap((target) => {
+      const found = plansOf(target instanceof Task ? target.topic : text("a topic in only", target));
+      if (found.length > 0) return found;
+      throw new UsageError(`the 'only' option lists ${labelOf(target)}, but the app has no handler for it`);
+    });
+    return [...new Set(selected)];
   }
 }
 
-function withDefaults(options: AppHandlerOptions, defaults: AppHandlerOptions): AppHandlerOptions {
+function withDefaults(options: TopicHandlerOptions, defaults: AppHandlerOptions): TopicHandlerOptions {
   const given = Object.entries(options).filter(([, value]) => value !== undefined);
   return { ...defaults, ...Object.fromEntries(given) };
 }

@@ -1,61 +1,80 @@
 // An app during one run: the set-up of its topics, its schedules, its health, and its stop.
 
-import { count, duration } from "../arguments.js";
-import type { Client } from "../client.js";
+import { hostname } from "node:os";
+import { duration } from "../arguments.js";
+import { runsOfProcess } from "../callers.js";
 import type { Core } from "../core.js";
 import { ClosedError, hasCode, isTransient, lacksRoom, messageOf } from "../errors.js";
-import { after, Bell, now, onAbort, pause, unlessAborted } from "../io/time.js";
+import { after, now, onAbort, pause, unlessAborted } from "../io/time.js";
 import { SETTLE_WITHIN_MS } from "../io/transport.js";
 import { isDrained } from "../messages.js";
 import { Request } from "../protocol/request.js";
-import { GRACE_MS } from "../tasks/client.js";
-import type { AppContext, Settings } from "../worker/context.js";
+import type { Ticker } from "../schedules.js";
+import { Committer } from "../worker/commits.js";
+import type { AppContext, Settings, WorkerContext } from "../worker/context.js";
 import { Delivery } from "../worker/delivery.js";
 import { diesOfError } from "../worker/errors.js";
-import { untilGraceEnds } from "../worker/grace.js";
-import type { JobLease } from "../worker/lease.js";
-import { AppLocks } from "../worker/lock-waits.js";
+import type { Holder, JobLease } from "../worker/lease.js";
 import { PendingResults } from "../worker/pending.js";
 import { Presence } from "../worker/presence.js";
 import type { Outcome } from "../worker/rules/outcome.js";
 import { RoomWait } from "../worker/rules/room.js";
-import { EMPTY_CHECK_MS, newContext } from "../worker/run.js";
+import { ShardCheck } from "../worker/shard-check.js";
+import { slotChanges, slotsOfProcess } from "../worker/slot.js";
 import { EntryCache } from "../worker/steps/cache.js";
 import type { Consumer, Supply } from "../worker/supply.js";
 import { type Health, ProbeServer, READY_WITHIN_MS } from "./health.js";
-import { labelOfTask, type Registry, type TaskPlan } from "./registry.js";
 import { SharedSlots } from "./slots.js";
 
+// With the time for the last answers, a stop then ends before Kubernetes kills the process after 30 s.
+export const GRACE_MS = 20_000;
+const EMPTY_CHECK_MS = 20;
 // Each further handler that still runs after it was given up takes a slot.
 const OVERRUNS_MAX = 32;
 const RESULTS_SETTLE_WITHIN_MS = 3000;
 const SET_UP_PAUSE_MS = 1000;
+const STALL_CHECK_MS = 1000;
+// With the process id, the name of a run then fits into its 128 bytes.
+const HOST_BYTES_MAX = 112;
 
-/** The unchecked options of `App.run` or `App.runUntilEmpty`. */
+/** One handler of an app, bound to a client. */
+export interface Plan {
+  readonly core: Core;
+  readonly settings: Settings;
+  readonly tickers: Ticker[];
+}
+
+/** Of these, only `concurrency` is checked already. */
 export interface RunOptions {
-  concurrency?: number | undefined;
-  only?: unknown;
+  concurrency: number;
   grace?: number | undefined;
   healthAddress?: string | undefined;
   untilEmpty?: boolean;
 }
 
-export class AppRun implements AppContext {
+/** The runs of a client need different names, because one name means shared slots and one stop. */
+function unusedName({ workers }: Core): string {
+  const first = `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
+  let name = first;
+  for (let number = 2; [...workers].some((run) => run.name === name); number++) name = `${first}#${number}`;
+  return name;
+}
+
+export class AppRun implements AppContext, Consumer {
+  readonly name: string;
   readonly pending = new PendingResults();
-  readonly entryCache = new EntryCache();
   /** With `untilEmpty`: the error of each job whose latest delivery has failed. */
   readonly jobErrors = new Map<string, unknown>();
-  readonly locks: AppLocks;
   readonly #core: Core;
-  readonly #plans: TaskPlan[];
+  readonly #plans: Plan[];
   readonly #concurrency: number;
   readonly #grace: number;
   readonly #untilEmpty: boolean;
   readonly #slots: SharedSlots;
+  readonly #contexts: WorkerContext[];
   readonly #probes: ProbeServer | undefined;
   readonly #stopper = new AbortController();
   readonly #stopSignal = this.#stopper.signal;
-  readonly #bell = new Bell();
   readonly #errors: unknown[] = [];
   /** The reason for each topic that is not set up yet. */
   readonly #setUpFaults = new Map<string, string>();
@@ -66,17 +85,36 @@ export class AppRun implements AppContext {
   #ended: Promise<void> | undefined;
 
   /** Checks all input, and starts nothing. */
-  constructor(registry: Registry, client: Client, options: RunOptions) {
-    this.#concurrency = count("concurrency", options.concurrency ?? 1);
+  constructor(plans: Plan[], options: RunOptions) {
+    this.#concurrency = options.concurrency;
     this.#grace = duration("grace", options.grace ?? GRACE_MS);
     this.#untilEmpty = options.untilEmpty ?? false;
     this.#probes = options.healthAddress === undefined ? undefined : new ProbeServer(options.healthAddress);
-    this.#plans = registry.plans(client, options.only, this.#concurrency, this.#stopSignal);
+    this.#plans = plans;
     this.#core = this.#plans[0]!.core;
     if (this.#core.transport.isClosing) throw new ClosedError();
-    this.#slots = this.#newSlots();
-    this.locks = new AppLocks(this.#core, this.#slots.turns, this.#stopSignal);
-    for (const { settings } of this.#plans) this.#noteSetUpFault(settings.source.topic);
+    this.name = unusedName(this.#core);
+    const handlers = plans.map(({ settings }) => settings);
+    this.#slots = new SharedSlots(this.#core, this, handlers, this.#concurrency);
+    const entryCache = new EntryCache();
+    this.#contexts = plans.map(({ core, settings }, at) => ({
+      ...core,
+      ...settings,
+      app: this,
+      slots: this.#slots,
+      stopSignal: this.#stopSignal,
+      supply: this.#slots.supplies[at]!,
+      committer: new Committer(
+        core,
+        new RoomWait(this.#untilEmpty ? 0 : settings.lease),
+        this.#stopSignal,
+        this.pending,
+      ),
+      shardCheck: new ShardCheck(core.transport, settings.source.topic),
+      entryCache,
+      calls: 0,
+    }));
+    for (const { setup, source } of handlers) if (setup) this.#noteSetUpFault(source.topic);
   }
 
   /** Throws the first error that has stopped the app. `onEnd` is called before `stop` resolves. */
@@ -84,8 +122,14 @@ export class AppRun implements AppContext {
     if (signal?.aborted) void this.stop();
     const unlisten = signal && onAbort(signal, () => void this.stop());
     this.#core.workers.add(this);
+    runsOfProcess.add(this);
+    slotsOfProcess.add(this.#slots);
+    this.#slots.update();
     this.#ended = this.#work().finally(() => {
       this.#core.workers.delete(this);
+      runsOfProcess.delete(this);
+      slotsOfProcess.delete(this.#slots);
+      this.#presence?.close();
       unlisten?.();
       onEnd();
     });
@@ -98,7 +142,7 @@ export class AppRun implements AppContext {
     this.#presence?.stop();
     this.#slots.stop();
     this.#stopper.abort();
-    this.#bell.ring();
+    slotChanges.ring();
     await this.#ended;
   }
 
@@ -133,6 +177,10 @@ export class AppRun implements AppContext {
 
   // For the deliveries
 
+  callers(): Holder[] {
+    return this.#slots.supplies.flatMap((supply) => supply.startedJobs()).map((lease) => lease.holder!);
+  }
+
   noteDeadline(lease: JobLease, deadline: number): void {
     this.#probes?.noteDeadline(lease, deadline);
   }
@@ -142,7 +190,8 @@ export class AppRun implements AppContext {
     if (now() >= this.#graceEndsAt) return;
     this.#overruns += change;
     const taken = Math.max(this.#overruns - OVERRUNS_MAX, 0);
-    this.#slots.resize(Math.max(this.#concurrency - taken, 0));
+    this.#slots.concurrency = Math.max(this.#concurrency - taken, 0);
+    this.#slots.update();
     if (change === 1 && taken === this.#concurrency) {
       const fault = "handlers that hang past their time limits have taken all slots; restart this process";
       this.#core.transport.warn(fault, undefined, true);
@@ -160,45 +209,47 @@ export class AppRun implements AppContext {
 
   // The course of a run
 
-  #newSlots(): SharedSlots {
-    const consumers = this.#plans.map(({ settings }, task): Consumer => ({
-      ...settings,
-      start: (lease) => {
-        this.#startedJobs++;
-        void new Delivery(lease, contexts[task]!).runHandler();
-      },
-      onError: this.#fail,
-      onProgress: () => this.#bell.ring(),
-    }));
-    const slots = new SharedSlots(this.#core, consumers, this.#concurrency);
-    const contexts = this.#plans.map(({ core, settings }, task) => {
-      const room = new RoomWait(this.#untilEmpty ? 0 : settings.lease);
-      return newContext(core, settings, {
-        supply: slots.supplies[task]!,
-        stopSignal: this.#stopSignal,
-        room,
-        app: this,
-      });
-    });
-    return slots;
+  start(lease: JobLease, handler: number): void {
+    this.#startedJobs++;
+    void new Delivery(lease, this.#contexts[handler]!).runHandler();
   }
 
   async #work(): Promise<void> {
     const slots = this.#slots;
-    await this.#probes?.listen(() => this.health(), this.#fail).catch(this.#fail);
-    const helpers = this.#startHelpers().map((helper) => helper.catch(this.#fail));
+    if (this.#probes) await this.#probes.listen(() => this.health(), this.fail).catch(this.fail);
+    const helpers = this.#startHelpers().map((helper) => helper.catch(this.fail));
     if (!this.#stopSignal.aborted) {
       const sources = this.#plans.map(({ settings }) => settings.source);
-      this.#presence = new Presence(this.#core.transport, sources, this.#concurrency);
+      this.#presence = new Presence(this.#core.transport, sources, this.name, this.#concurrency);
     }
-    await untilGraceEnds(this.#bell, this.#stopSignal, slots.supplies, () => this.#graceEndsAt);
+    await pause(Infinity, this.#stopSignal);
+    await this.#untilGraceEnds();
     this.#graceEndsAt = Math.min(this.#graceEndsAt, now());
     for (const supply of slots.supplies) supply.returnRunningJobs();
-    await this.#bell.until(() => this.pending.isEmpty, after(RESULTS_SETTLE_WITHIN_MS));
+    await slotChanges.until(() => this.pending.isEmpty, after(RESULTS_SETTLE_WITHIN_MS));
     for (const supply of slots.supplies) supply.abort();
     await Promise.all(helpers);
-    await this.#bell.until(() => slots.isDrained, after(SETTLE_WITHIN_MS));
+    await slotChanges.until(() => slots.isDrained, after(SETTLE_WITHIN_MS));
     await this.#probes?.close();
+  }
+
+  /**
+   * The grace ends early if all remaining jobs only wait for locks. That needs two checks in a row,
+   * because the lock of a job that has just ended may be on its way to the next.
+   */
+  async #untilGraceEnds(): Promise<void> {
+    const slots = this.#slots;
+    for (let earlier = 0; !slots.isDrained && now() < this.#graceEndsAt;) {
+      const jobs = this.callers();
+      const waiters = jobs.every((job) => job.waitsForLockUntil(this.#graceEndsAt)) ? jobs.length : 0;
+      if (waiters > 0 && waiters === earlier) return;
+      earlier = waiters;
+      const checkAt = now() + STALL_CHECK_MS;
+      await slotChanges.until(
+        () => slots.isDrained,
+        () => Math.min(checkAt, this.#graceEndsAt),
+      );
+    }
   }
 
   #startHelpers(): Promise<void>[] {
@@ -206,10 +257,11 @@ export class AppRun implements AppContext {
       this.#startTask(settings, this.#slots.supplies[task]!),
     );
     if (this.#untilEmpty) return [Promise.all(starts).then(() => this.#stopWhenEmpty())];
-    return [...starts, ...this.#plans.flatMap(({ tickers }) => tickers.map((ticker) => ticker.run()))];
+    const tickers = this.#plans.flatMap((plan) => plan.tickers);
+    return [...starts, ...tickers.map((ticker) => ticker.run(this.#stopSignal))];
   }
 
-  readonly #fail = (error: unknown): void => {
+  readonly fail = (error: unknown): void => {
     // A helper that the stop has interrupted has not failed.
     if (this.#stopSignal.aborted && error === this.#stopSignal.reason) return;
     this.#errors.push(error);
@@ -219,25 +271,25 @@ export class AppRun implements AppContext {
 
   /** Each task waits only for its own topic, because the shard of another may be down. */
   async #startTask({ source, setup }: Settings, supply: Supply): Promise<void> {
-    for (let attempt = 1; ; attempt++) {
+    for (let attempt = 1; setup; attempt++) {
       try {
-        await unlessAborted(() => setup!.ensure(), this.#stopSignal);
+        await unlessAborted(() => setup.ensure(), this.#stopSignal);
         break;
       } catch (error) {
         if (!lacksRoom(error) && (this.#untilEmpty || !isTransient(error))) throw error;
-        if (attempt === 1) setup!.warnOfFailure(error);
+        if (attempt === 1) setup.warnOfFailure(error);
         // A deploy must go on, because its jobs may drain the node. Each delivery tries again.
         if (lacksRoom(error)) break;
         this.#noteSetUpFault(source.topic, `: ${messageOf(error)}`);
         await pause(SET_UP_PAUSE_MS, this.#stopSignal);
       }
     }
-    this.#setUpFaults.delete(source.topic);
+    if (setup) this.#setUpFaults.delete(source.topic);
     if (!this.#stopSignal.aborted) supply.start();
   }
 
   #noteSetUpFault(topic: string, detail = ""): void {
-    this.#setUpFaults.set(topic, `the topic of ${labelOfTask(topic)} is not set up yet${detail}`);
+    this.#setUpFaults.set(topic, `the topic of the task ${JSON.stringify(topic)} is not set up yet${detail}`);
   }
 
   async #stopWhenEmpty(): Promise<void> {
@@ -252,7 +304,7 @@ export class AppRun implements AppContext {
     if (!this.#slots.isIdle) return false;
     const startedJobs = this.#startedJobs;
     const checks = this.#plans.map(({ core, settings }) =>
-      isDrained(core.transport, settings.source.topic, undefined, this.#stopSignal),
+      isDrained(core.transport, settings.source.topic, settings.source.group, this.#stopSignal),
     );
     const areDrained = (await Promise.all(checks)).every(Boolean);
     return areDrained && this.#slots.isIdle && this.#startedJobs === startedJobs;

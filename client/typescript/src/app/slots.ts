@@ -1,24 +1,42 @@
-// Feeds the slots of an app from the supplies of its tasks, as `Turns` decides.
+// Feeds the slots of an app from the supplies of its handlers, as `Turns` decides.
+//
+// A single handler needs no turns. It keeps one long FETCH for all its free slots.
 
 import type { Core } from "../core.js";
 import { now, TimerAlarm } from "../io/time.js";
 import { Turns } from "../worker/rules/turns.js";
-import { type Consumer, TURN_MS } from "../worker/supply.js";
-import { TaskSupply } from "./supply.js";
+import { isHeld, type JobSlot, slotChanges, type Slots } from "../worker/slot.js";
+import { type Consumer, Supply, type SupplyHost, type SupplySettings } from "../worker/supply.js";
 
-export class SharedSlots {
-  readonly turns: Turns;
-  readonly supplies: readonly TaskSupply[];
+// Jobs begin for this long without a pause. Handlers that never wait must not delay answers and renewals.
+const TURN_MS = 10;
+
+export class SharedSlots implements Slots, SupplyHost {
+  readonly consumer: Consumer;
+  readonly turns: Turns | undefined;
+  readonly supplies: readonly Supply[];
+  readonly waiters = new Set<() => void>();
+  readonly lenders = new Set<JobSlot>();
+  readonly claimants = new Set<JobSlot>();
+  concurrency: number;
+  /** The jobs that have started and not ended, also the lenders. */
+  running = 0;
+  readonly #limits: number[];
   readonly #alarm = new TimerAlarm(() => this.#withdraw());
+  /** No job starts while so many are running. */
+  #capacity: number;
   #isStopping = false;
   #isStarting = false;
   /** From this time on, no job starts until the event loop has had a turn. */
   #yieldAt: number | undefined;
 
-  constructor(core: Core, consumers: readonly Consumer[], concurrency: number) {
-    const limits = consumers.map((it) => it.concurrency);
-    this.turns = new Turns(concurrency, limits);
-    this.supplies = consumers.map((it, number) => new TaskSupply(core, it, number, this));
+  constructor(core: Core, consumer: Consumer, handlers: readonly SupplySettings[], concurrency: number) {
+    this.consumer = consumer;
+    this.concurrency = this.#capacity = concurrency;
+    // A lender counts toward the limit of its handler, or waiters could fill the memory.
+    this.#limits = handlers.map((it) => Math.min(it.concurrency, concurrency));
+    this.turns = handlers.length > 1 ? new Turns(concurrency, this.#limits) : undefined;
+    this.supplies = handlers.map((it, number) => new Supply(core, it, number, this));
   }
 
   get isDrained(): boolean {
@@ -29,10 +47,18 @@ export class SharedSlots {
     return this.supplies.every((supply) => supply.isIdle);
   }
 
-  resize(concurrency: number): void {
-    if (this.#isStopping || concurrency === this.turns.concurrency) return;
-    this.turns.concurrency = concurrency;
-    this.#alarm.set(now());
+  get busy(): number {
+    return this.running - this.lenders.size;
+  }
+
+  update(): void {
+    const earlier = this.#capacity;
+    this.#capacity = isHeld() ? 0 : this.concurrency + this.lenders.size - this.claimants.size;
+    if (this.turns) this.turns.concurrency = this.#capacity;
+    slotChanges.ring();
+    if (this.#isStopping || this.#capacity === earlier) return;
+    if (isHeld()) for (const supply of this.supplies) supply.withdraw();
+    else this.#alarm.set(now());
   }
 
   stop(): void {
@@ -42,20 +68,31 @@ export class SharedSlots {
   }
 
   advance(time: number): void {
-    this.#fetch(time);
+    if (this.turns) this.#fetch(time);
     // A handler that throws at once comes back here. With many such jobs, the stack would overflow.
     if (this.#isStarting) return;
     this.#isStarting = true;
     let hasStarted = false;
-    while (!this.#isStopping) {
-      const task = this.turns.nextTask();
-      if (task === undefined || time > (this.#yieldAt ??= this.#planYield(time))) break;
-      this.supplies[task]!.startInTurn(time);
+    for (let next = this.#next(time); next; next = this.#next(time)) {
+      if (time > (this.#yieldAt ??= this.#planYield(time))) break;
+      next.startNext(time);
       hasStarted = true;
-      time = now();
+      if (this.running < this.#capacity || this.turns) time = now();
     }
     this.#isStarting = false;
-    if (hasStarted) this.#fetch(time);
+    if (hasStarted || !this.turns) this.#fetch(time);
+  }
+
+  #next(time: number): Supply | undefined {
+    if (this.#isStopping) return undefined;
+    if (!this.turns)
+      return this.#freeForOne() > 0 && this.supplies[0]!.findNext(time) ? this.supplies[0] : undefined;
+    const task = this.turns.nextTask();
+    return task === undefined ? undefined : this.supplies[task];
+  }
+
+  #freeForOne(): number {
+    return Math.max(Math.min(this.#limits[0]!, this.#capacity) - this.running, 0);
   }
 
   #planYield(time: number): number {
@@ -67,13 +104,15 @@ export class SharedSlots {
   }
 
   #fetch(time: number): void {
-    if (this.#isStopping) return;
-    for (const fetch of this.turns.fetches(time)) this.supplies[fetch.task]!.send(fetch, time);
+    if (this.#isStopping || this.#capacity === 0) return;
+    if (!this.turns) return this.supplies[0]!.fill(time, this.#freeForOne(), true, true);
+    for (const { task, slots, listens, mayPrefetch } of this.turns.fetches(time))
+      this.supplies[task]!.fill(time, slots, listens, mayPrefetch);
     this.#alarm.set(this.turns.checkAt);
   }
 
   #withdraw(): void {
-    for (const task of this.turns.withdrawals(now())) void this.supplies[task]!.endFetch();
+    for (const task of this.turns?.withdrawals(now()) ?? []) void this.supplies[task]!.endFetch();
     this.advance(now());
   }
 }

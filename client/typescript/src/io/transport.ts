@@ -59,6 +59,14 @@ export class Transport {
     this.#onWarning = onWarning;
   }
 
+  /** Clients with the same text use the same cluster. */
+  get cluster(): string {
+    return this.#url.addresses
+      .map(({ label }) => label)
+      .sort()
+      .join();
+  }
+
   get database(): number {
     return this.#url.database;
   }

@@ -9,7 +9,7 @@ import { RefusedError, UsageError } from "../errors.js";
 import { tagOf, topicName } from "../protocol/routing.js";
 
 export const RESULT_HEADER = "quorate-result";
-/** Replaces the salt and the id in the idempotency keys of a child, which change when it is spawned again. */
+/** Replaces the salt and the id in the idempotency keys of a job that another job may publish again. */
 export const IDENTITY_HEADER = "quorate-identity";
 /** The time for which the schedule of a task has planned a job, in Unix milliseconds. */
 export const SCHEDULED_HEADER = "quorate-scheduled";

@@ -152,13 +152,14 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   /**
-   * Removes the job with its progress, so that a running handler cannot commit. Returns false if it
-   * is done or gone.
+   * Removes the job with its progress and its open and dead children, so that a running handler cannot
+   * commit. Returns false if it is done or gone.
    */
   async cancel(options: CancelOptions = {}): Promise<boolean> {
     checkRemove(options);
-    const withDead = flag("deadChildren", options.deadChildren);
-    if (!flag("children", options.children) && !withDead) return await this.#remove(options);
+    const deadChildren = flag("deadChildren", options.deadChildren ?? options.children === undefined);
+    options = { ...options, children: flag("children", options.children ?? true), deadChildren };
+    if (!options.children && !deadChildren) return await this.#remove(options);
     return await this.#remove(options).catch((error) => {
       if (!(error instanceof TooLargeError)) throw error;
       return this.#removeOneByOne(options);
@@ -179,12 +180,11 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return await this.#signal(name, TIMED_OUT, options);
   }
 
-  /** Makes a dead or delayed job ready. Returns false if nothing has changed. */
+  /** Makes a dead or delayed job ready, and revives its failed children. Returns false if nothing has changed. */
   async retry(options: RetryOptions = {}): Promise<boolean> {
     checkRetry(options);
-    return Boolean(
-      await this.#send(["QRETRY", this.topic, String(this.id), ...childrenFlag(options)], options),
-    );
+    const flags = childrenFlag({ children: options.children ?? true });
+    return Boolean(await this.#send(["QRETRY", this.topic, String(this.id), ...flags], options));
   }
 
   /** An outage must throw `UnavailableError` here, or a result that exists would be reported as gone. */

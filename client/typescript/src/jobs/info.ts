@@ -67,6 +67,8 @@ export interface JobInfo extends Pick<
   publishedAt?: Date | null;
   /** True for a child whose parent no longer exists. It is missing otherwise. */
   parentGone?: boolean;
+  /** Why a retry of all dead letters leaves this one. It is missing otherwise. */
+  noRedrive?: "unread" | "caught" | "cancelled";
   /** The number of unread messages in its inbox, if it has any. */
   unread?: number;
   /** True if a `receive` with `orClose` has closed the inbox. It is missing otherwise. */

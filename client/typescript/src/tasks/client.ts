@@ -1,11 +1,12 @@
 // The calls of one task on one client.
 
-import { CALL, optionsCheck, text } from "../arguments.js";
+import { HANDLER_OPTIONS, settingsOf } from "../app/settings.js";
+import { Worker } from "../app/worker.js";
+import { CALL, checkFunction, optionsCheck, text } from "../arguments.js";
 import type { Core } from "../core.js";
 import type { Publication, PublishReply } from "../messages.js";
-import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
-import type { Settings } from "../worker/context.js";
-import { type Handler, settingsOf, Worker } from "../worker/worker.js";
+import type { AppHandlerOptions, CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
+import type { Handler, Settings } from "../worker/context.js";
 import { TaskHandle } from "./handle.js";
 import { type TaskJob, TypedJob } from "./job.js";
 import type { TopicSetup } from "./setup.js";
@@ -18,11 +19,8 @@ import {
 } from "./task.js";
 import type { Input, Output } from "./types.js";
 
-// With the time for the last answers, a stop then ends before Kubernetes kills the process after 30 s.
-export const GRACE_MS = 20_000;
-
 const checkSubmit = optionsCheck<TaskSubmitOptions & CallOptions>(...TASK_SUBMIT_OPTIONS, ...CALL);
-const checkWorker = optionsCheck<TaskWorkerOptions>("concurrency", "grace", "timeLimit", "lease", "detached");
+const checkWorker = optionsCheck<TaskWorkerOptions>(...HANDLER_OPTIONS, "grace");
 
 /** The options of the worker of a task. */
 export interface TaskWorkerOptions extends Pick<
@@ -63,7 +61,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
   ): Promise<TaskHandle<Output<Result>, Input<Message>>> {
     checkSubmit(options);
     const { setups } = this.#core;
-    const message = taskPublication(this.#task, body, options, this.#core.values);
+    const message = taskPublication(this.#task, body, options);
     const before = this.#setup.ensureOnce();
     if (before) options = { ...options, ...(await setups.within(before, options)) };
     const { id, duplicate, retention } = await this.#calls.publish(message, options);
@@ -99,17 +97,18 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
     handler: (job: TaskJob<Output<Body>, Output<Message>>) => Input<Result> | PromiseLike<Input<Result>>,
     options: TaskWorkerOptions = {},
   ): Worker<Input<Body>> {
+    checkFunction("the handler", handler);
     checkWorker(options);
-    return new Worker(this.#core, this.bind(handler as unknown as Handler, options).settings);
+    return new Worker(this.#core, this.bind(handler as unknown as Handler, options).settings, options.grace);
   }
 
   /**
    * Returns what a worker or an app needs to run this task.
    * @internal
    */
-  bind(handler: Handler, options: TaskWorkerOptions): { core: Core; settings: Settings } {
+  bind(handler: Handler, options: AppHandlerOptions): { core: Core; settings: Settings } {
     const task = this.#task;
-    const all = { ...options, grace: options.grace ?? GRACE_MS, json: true, resultsInHistory: task.history };
+    const all = { ...options, json: true, resultsInHistory: task.history };
     const settings = settingsOf(task.topic, handler, all, {
       task,
       setup: this.#setup,

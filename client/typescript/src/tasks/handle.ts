@@ -3,25 +3,21 @@
 import { CALL, checkCall, optionsCheck } from "../arguments.js";
 import type { Core } from "../core.js";
 import { TIMED_OUT } from "../jobs/format.js";
-import { checkRetry, JobHandle } from "../jobs/handle.js";
-import type { CallOptions, CancelOptions, JobId, RetryOptions } from "../options.js";
+import { JobHandle } from "../jobs/handle.js";
+import type { CallOptions, JobId } from "../options.js";
 import type { Word } from "../protocol/frames.js";
-import type { Warnings } from "../values.js";
 import { storedMessage, sendWords, type SendOptions, type Task } from "./task.js";
 
 const checkSend = optionsCheck<SendOptions & CallOptions>("id", ...CALL);
-const checkCancel = optionsCheck<CancelOptions>("forgetId", ...CALL);
 
 /** A job of a task. `TaskClient` returns it. */
 export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<Result> {
   readonly #task: Task;
-  readonly #warnings: Warnings;
 
   /** @internal */
   constructor(core: Core, task: Task, id: JobId, duplicate: boolean | null = null) {
     super(core, task.topic, id, duplicate);
     this.#task = task;
-    this.#warnings = core.values;
   }
 
   /** @internal */
@@ -34,25 +30,13 @@ export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<R
     return this.#task.fromStored("result", await super.result(options)) as Result;
   }
 
-  /** Removes the job with its open and dead children, and theirs. Returns false if it is done or gone. */
-  override async cancel(options: Omit<CancelOptions, "children" | "deadChildren"> = {}): Promise<boolean> {
-    checkCancel(options);
-    return await super.cancel({ ...options, deadChildren: true });
-  }
-
-  /** Makes a dead or delayed job ready. By default, that also revives its failed children. */
-  override async retry(options: RetryOptions = {}): Promise<boolean> {
-    checkRetry(options);
-    return await super.retry({ ...options, children: options.children ?? true });
-  }
-
   /**
    * Appends a message to the job's inbox, also before the job begins. Returns false if the job has had
    * this `id`. It throws `JobGoneError` if the job is done or gone, and `TooLargeError` if its inbox is full.
    */
   async send(message: Message, options: SendOptions & CallOptions = {}): Promise<boolean> {
     checkSend(options);
-    return await this.#toInbox(storedMessage(this.#task, message, this.#warnings), options);
+    return await this.#toInbox(storedMessage(this.#task, message), options);
   }
 
   /** For tests: like `send`, but the `receive` that takes this returns null, as after its timeout. */

@@ -2,12 +2,11 @@
 
 import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.js";
 import { messageOf, UsageError } from "../errors.js";
-import { idempotencyKey } from "../idempotency-key.js";
 import { SCHEDULED_HEADER, scheduledTimeOf } from "../jobs/format.js";
 import type { ReceiveOptions } from "../options.js";
-import type { Values, Warnings } from "../values.js";
+import type { Values } from "../values.js";
 import { libraryReject } from "../worker/errors.js";
-import { type Child, Job, type JobDelivery, numbered, type Steps, timeoutWords } from "../worker/job.js";
+import { type Child, type ChildKind, Job, type JobDelivery, timeoutWords } from "../worker/job.js";
 import type { JobLease } from "../worker/lease.js";
 import { checkTask, type Task, TASK_SPAWN_OPTIONS, taskPublication, type TaskSpawnOptions } from "./task.js";
 import {
@@ -17,7 +16,6 @@ import {
   type Input,
   type Output,
   type Schema,
-  STEP_VALUE,
   toStored,
 } from "./types.js";
 
@@ -73,7 +71,6 @@ export class TypedJob extends Job {
   readonly #lease: JobLease;
   readonly #delivery: JobDelivery;
   readonly #task: Task;
-  readonly #values: Values;
   readonly #client: TaskJob["client"];
 
   constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task, client: TaskJob["client"]) {
@@ -81,7 +78,6 @@ export class TypedJob extends Job {
     this.#lease = lease;
     this.#delivery = delivery;
     this.#task = task;
-    this.#values = values;
     this.#client = client;
   }
 
@@ -101,22 +97,24 @@ export class TypedJob extends Job {
     assignOwn(this, "scheduledAt", value);
   }
 
-  override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T> {
-    if (arguments.length > 3) this.warnOfStepArguments();
+  override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T>;
+  override step<T>(
+    name: string,
+    work: () => T | PromiseLike<T>,
+    options?: { returns?: Schema },
+    ...surplus: unknown[]
+  ): Promise<T> {
+    if (surplus[0] !== undefined) return this.refuseStepArguments();
     if (options === undefined) return super.step(name, work);
     return this.callSteps(async (steps) => {
       checkStep(options);
       checkFunction("a step", work);
       const schema = checkSchema("returns", options.returns);
-      const what = `${STEP_VALUE} ${JSON.stringify(text("name", name))}`;
+      const what = `the value of the step ${JSON.stringify(text("name", name))}`;
       const stored = await steps.step(name, async () => {
-        // The steps of one task must not use up the warnings of another.
-        const warnings: Warnings = {
-          warnOnce: (key, text) => this.#values.warnOnce(`${this.topic} ${key}`, text),
-        };
-        this.#orReject(() => checkStorable(schema, what, this.#values));
+        this.#orReject(() => checkStorable(schema, what));
         const value = await work();
-        return this.#orReject(() => toStored(schema, value, what, warnings));
+        return this.#orReject(() => toStored(schema, value, what));
       });
       return this.#read(() => fromStored(schema, stored, what)) as T;
     });
@@ -133,29 +131,7 @@ export class TypedJob extends Job {
     });
   }
 
-  override spawn<R>(name: string, task: unknown, body: unknown, options: object = {}): Promise<Child<R>> {
-    return this.callSteps(
-      async (steps) => (await this.#spawn<R>(steps, task, [[text("name", name), body]], options))[0]!,
-    );
-  }
-
-  override spawnMany<R>(
-    name: string,
-    task: unknown,
-    bodies: Iterable<unknown>,
-    options: object = {},
-  ): Promise<Child<R>[]> {
-    return this.callSteps(
-      async (steps) => await this.#spawn<R>(steps, task, numbered(name, bodies), options),
-    );
-  }
-
-  async #spawn<R>(
-    steps: Steps,
-    task: unknown,
-    bodies: [string, unknown][],
-    options: TaskSpawnOptions,
-  ): Promise<Child<R>[]> {
+  protected override childKind(task: unknown, options: object): ChildKind {
     checkTask(task);
     if ((options as { unique?: unknown } | null)?.unique !== undefined) {
       throw new UsageError(
@@ -163,27 +139,14 @@ export class TypedJob extends Job {
       );
     }
     checkSpawn(options);
-    const tenant = options.tenant ?? this.tenant ?? undefined;
-    const shared = { ...options, tenant, delay: timeLeft(options.delay), ttl: timeLeft(options.ttl) };
-    const { identity } = this.#lease;
-    const spawns = bodies.map(([name, body]) => ({
-      name,
-      ...taskPublication(task, body, shared, this.#values, idempotencyKey(["child", identity, name])),
-    }));
-    const ids = await steps.spawn(spawns, { task, hasTtl: options.ttl !== undefined });
-    return spawns.map(({ name }, at) => ({
-      name,
+    const { tenant = this.tenant ?? undefined, delay, ttl } = options as TaskSpawnOptions;
+    const shared = { ...options, tenant, delay: timeLeft(delay), ttl: timeLeft(ttl) };
+    return {
       topic: task.topic,
-      id: ids[at]!,
-      result: () => this.#result<R>(name, task),
-    }));
-  }
-
-  #result<R>(name: string, task: Task): Promise<R> {
-    return this.callSteps(async (steps) => {
-      const stored = await steps.result(name);
-      return this.#read(() => task.fromStored("result", stored)) as R;
-    });
+      use: { task, hasTtl: ttl !== undefined },
+      message: (body) => taskPublication(task, body, shared),
+      read: (result) => this.#read(() => task.fromStored("result", result)),
+    };
   }
 
   #orReject(check: () => unknown): unknown {

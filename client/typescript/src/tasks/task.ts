@@ -7,7 +7,7 @@ import { checkBase, IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER } from "../
 import { nameWord, publication, type Publication } from "../messages.js";
 import type { JobId, MessageOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
-import { Values, type Warnings } from "../values.js";
+import { Values } from "../values.js";
 import { checkSchema, checkStorable, fromStored, type Schema, toStored } from "./types.js";
 
 const KEEP_MAX_MS = 400 * 86_400_000;
@@ -106,13 +106,13 @@ export class Task<Body = unknown, Result = unknown, Message = unknown> {
   }
 
   /** @internal */
-  checkResult(warnings: Warnings): void {
-    checkStorable(this.#schemas.result, `the result of the task "${this.topic}"`, warnings);
+  checkResult(): void {
+    checkStorable(this.#schemas.result, `the result of the task "${this.topic}"`);
   }
 
   /** @internal */
-  toStored(use: "body" | "result" | "message", value: unknown, warnings: Warnings): unknown {
-    return toStored(this.#schemas[use], value, `the ${use} of the task "${this.topic}"`, warnings);
+  toStored(use: "body" | "result" | "message", value: unknown): unknown {
+    return toStored(this.#schemas[use], value, `the ${use} of the task "${this.topic}"`);
   }
 
   /** @internal */
@@ -125,14 +125,8 @@ export function checkTask(task: unknown): asserts task is Task {
   if (!(task instanceof Task)) throw new TypeError("this call needs a task from defineTask");
 }
 
-/** Only a child has an `identity`. One in copied headers would give two jobs the same idempotency keys. */
-export function taskPublication(
-  task: Task,
-  body: unknown,
-  options: TaskSubmitOptions,
-  warnings: Warnings,
-  identity?: string,
-): Publication {
+/** An identity in copied headers would give two jobs the same idempotency keys. */
+export function taskPublication(task: Task, body: unknown, options: TaskSubmitOptions): Publication {
   for (const name of ["name", "unique", "key", "tenant"] as const)
     if (options[name] !== undefined) text(name, options[name]);
   if (options.name !== undefined && options.unique !== undefined) {
@@ -142,7 +136,7 @@ export function taskPublication(
   }
   const { words, headers } = publication(
     task.topic,
-    exactValues.body(task.toStored("body", body, warnings), true),
+    exactValues.body(task.toStored("body", body), true),
     options,
   );
   const given = words.splice(words.length - 3 * headers);
@@ -151,12 +145,11 @@ export function taskPublication(
     if (!OWN_HEADERS.has(given[at + 1])) words.push(...given.slice(at, at + 3));
   }
   words.push("HEADER", RESULT_HEADER, String(task.keep));
-  if (identity) words.push("HEADER", IDENTITY_HEADER, identity);
   return { words, headers: (words.length - start) / 3 };
 }
 
-export function storedMessage(task: Task, message: unknown, warnings: Warnings): Word {
-  const stored = exactValues.encode("message", task.toStored("message", message, warnings));
+export function storedMessage(task: Task, message: unknown): Word {
+  const stored = exactValues.encode("message", task.toStored("message", message));
   if (stored === "json:null") throw new TypeError("a message must not be null, because that means a timeout");
   return stored;
 }

@@ -1,15 +1,17 @@
-// Checks the values of tasks with their schemas. What is stored is a schema's input, as JSON.
+// Checks the values of tasks with their schemas. What is stored is a schema's input, as JSON, without
+// the fields that the schema strips.
 
 import { isDeepStrictEqual } from "node:util";
 import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
-import { PATH_LENGTH_MAX, type Warnings } from "../values.js";
+import { PATH_LENGTH_MAX } from "../values.js";
 import { differingPath, findSchemaChange, isUnchanged } from "./schema-changes.js";
 import { flawOf } from "./schema-flaws.js";
+import { withoutStripped } from "./schema-strips.js";
 
-export const STEP_VALUE = "the value of the step";
 const ISSUES_SHOWN_MAX = 3;
 /** Each try validates the whole value, and a transform can add any number of fields. */
 const DEFAULTS_TRIED_MAX = 100;
+const COMPARISONS_MAX = 4;
 
 interface Issue {
   readonly message: string;
@@ -48,86 +50,69 @@ export function checkSchema(what: string, schema: Schema | undefined): Schema | 
   throw new TypeError(`${what} must be a Standard Schema, such as one of Zod or Valibot`);
 }
 
-/** Throws a `TypeError` if no value of the schema can be stored, and warns if some valid ones cannot. */
-export function checkStorable(schema: Schema | undefined, what: string, warnings: Warnings): void {
+/** Throws a `TypeError` if no value of the schema can be stored. */
+export function checkStorable(schema: Schema | undefined, what: string): void {
   const flaw = schema && flawOf(schema);
-  if (!flaw) return;
-  if (flaw.affectsAllValues)
-    throw new TypeError(`${what}, as JSON, does not match its schema, regardless of its value: ${flaw.text}`);
-  warnings.warnOnce(flaw.text, `${what} may make its job a dead letter: ${flaw.text}`);
+  if (flaw)
+    throw new TypeError(`${what}, as JSON, does not match its schema, regardless of its value: ${flaw}`);
 }
 
-/** Returns the value to store. Throws a `TypeError` if a reader would refuse it, and warns if it changes. */
-export function toStored(
-  schema: Schema | undefined,
-  value: unknown,
-  what: string,
-  warnings: Warnings,
-): unknown {
+/** Returns the value to store. Throws a `TypeError` if a reader would refuse it, or get something else. */
+export function toStored(schema: Schema | undefined, value: unknown, what: string): unknown {
   if (ArrayBuffer.isView(value))
     throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
   if (!schema) return value;
   const plain = throughJson(value);
-  const input = copyJson(plain);
-  const output = fromStored(schema, input, what);
-  warnIfChangedInPlace(plain, input, what, warnings);
+  const parse = (input: unknown): unknown => fromStored(schema, input, what);
+  const output = parse(copyJson(plain));
   if (isUnchanged(value, output)) return plain;
   const isInvented = value === undefined && output !== undefined && output !== null;
   if (isInvented && validate(schema, undefined, what).value === undefined)
     throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
   const stored = pinDefaults(schema, plain, output, what);
   // Pinned defaults have already given the same output twice.
-  if (stored === plain) warnIfUnstable(schema, plain, output, what, warnings);
-  const change = findSchemaChange(value, stored, output, (input) => fromStored(schema, input, what));
-  if (!change) return stored;
-  // A small bigint that the schema does not restore is refused, as it is without a schema.
-  if (change.kind === "a bigint") toJson(value, true);
-  const fault = change.path
-    ? `has ${change.kind} at ${change.path.slice(0, PATH_LENGTH_MAX)}`
-    : `is ${change.kind}`;
-  const advice = "Convert it to plain JSON, or give it a schema that restores it, such as z.coerce.date()";
-  warnings.warnOnce(
-    `${subjectOf(what)} ${change.kind}`,
-    `${what} will not come back equal: it ${fault}. ${advice}`,
-  );
-  return stored;
+  if (stored === plain) checkStable(parse, plain, what);
+  const change = findSchemaChange(value, stored, output, parse);
+  if (change) {
+    // A small bigint that the schema does not restore is refused, as it is without a schema.
+    if (change.kind === "a bigint") toJson(value, true);
+    const path = change.path.slice(0, PATH_LENGTH_MAX);
+    const fault = path ? `has ${change.kind} at ${path}` : `is ${change.kind}`;
+    const advice = "Convert it to plain JSON, or give it a schema that restores it, such as z.coerce.date()";
+    throw new TypeError(`${what} would not come back equal: it ${fault}. ${advice}`);
+  }
+  return withoutStripped(stored, output, (input) => {
+    try {
+      return differenceOfOutputs(parse, stored, input) === undefined;
+    } catch {
+      return false;
+    }
+  });
 }
 
-/** A schema that deletes a secret in place does not keep it out of the stored value. */
-function warnIfChangedInPlace(stored: unknown, input: unknown, what: string, warnings: Warnings): void {
-  const path = differingPath(stored, input)?.slice(0, PATH_LENGTH_MAX);
-  if (path === undefined) return;
-  warnings.warnOnce(
-    `${subjectOf(what)} in place`,
-    `${what} is stored as you pass it, although its schema changes it in place${path && ` at ${path}`}. ` +
-      "Remove what must not be stored before you pass the value, and let the schema return a copy",
-  );
-}
-
-function warnIfUnstable(
-  schema: Schema,
-  stored: unknown,
-  output: unknown,
-  what: string,
-  warnings: Warnings,
-): void {
+function checkStable(parse: (input: unknown) => unknown, stored: unknown, what: string): void {
   let path: string | undefined;
   try {
-    path = differingPath(output, fromStored(schema, copyJson(stored), what))?.slice(0, PATH_LENGTH_MAX);
+    path = differenceOfOutputs(parse, stored, stored)?.slice(0, PATH_LENGTH_MAX);
   } catch {
-    // The schema has accepted the value. A further run, which serves only a warning, must not refuse it.
+    // The schema has accepted the value, so a further run must not refuse it.
   }
   if (path === undefined) return;
-  const fault = `will differ in each delivery${path && ` at ${path}`}, because its schema computes a part`;
-  warnings.warnOnce(
-    `${subjectOf(what)} unstable`,
-    `${what} ${fault} that cannot be stored; pass this part yourself`,
-  );
+  const fault = `would differ in each delivery${path && ` at ${path}`}, because its schema computes a part`;
+  throw new TypeError(`${what} ${fault} that cannot be stored; pass this part yourself`);
 }
 
-/** The names of steps may contain data, so all steps share their warnings. */
-function subjectOf(what: string): string {
-  return what.startsWith(STEP_VALUE) ? STEP_VALUE : what;
+/** Repeats the comparison after a tick of the clock, or a schema that reads it would fail now and then. */
+function differenceOfOutputs(
+  parse: (input: unknown) => unknown,
+  first: unknown,
+  second: unknown,
+): string | undefined {
+  for (let comparisons = 1; ; comparisons++) {
+    const begunAt = Date.now();
+    const path = differingPath(parse(copyJson(first)), parse(copyJson(second)));
+    if (path === undefined || Date.now() === begunAt || comparisons === COMPARISONS_MAX) return path;
+  }
 }
 
 /** A schema may change its input in place. In the stored value, a reader would repeat that change. */

@@ -37,9 +37,9 @@ export class Answers {
   }
 
   /** The NACK waits for `earlier`, a request that needs the lease. */
-  nack(lease: JobLease, nack: Nack, earlier?: Promise<unknown>): void {
+  nack(lease: JobLease, nack: Nack, earlier?: Promise<unknown>): Promise<void> {
     const send = (): Promise<void> => this.#sendNack(lease, nack);
-    void this.#track(earlier ? earlier.then(send) : send());
+    return this.#track(earlier ? earlier.then(send) : send());
   }
 
   /** Sends the next batch now, if there is one. */

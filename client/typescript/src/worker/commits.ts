@@ -7,6 +7,7 @@ import {
   ConflictError,
   FencedError,
   hasCause,
+  InDoubtError,
   lacksRoom,
   messageOf,
   RefusedError,
@@ -22,10 +23,10 @@ import type { RawReply, Word } from "../protocol/frames.js";
 import { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
 import { BATCHED_RESULT_BYTES_MAX, CommitBatches } from "./commit-batches.js";
-import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from "./errors.js";
+import { rejectionForShards, deferred, lost, outcomeFor, libraryReject, returned } from "./errors.js";
+import { withIdentities } from "./follow-ups.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
-import { warnOfDroppedMessages } from "./mistakes.js";
 import type { PendingResults } from "./pending.js";
 import { progressExpiry } from "./progress.js";
 import type { StoredResult } from "./results.js";
@@ -44,11 +45,11 @@ export class Committer {
   readonly #core: Core;
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
-  readonly #pending: PendingResults | undefined;
+  readonly #pending: PendingResults;
   readonly #batches: CommitBatches;
 
   /** After `stop`, nothing waits for room. */
-  constructor(core: Core, room: RoomWait, stop: AbortSignal, pending?: PendingResults) {
+  constructor(core: Core, room: RoomWait, stop: AbortSignal, pending: PendingResults) {
     this.#core = core;
     this.#room = room;
     this.#stop = stop;
@@ -77,10 +78,10 @@ export class Committer {
     const mayShare = isSmallResult && transaction.isEmpty && !locks;
     const attempts: Request[] = [];
     try {
-      const replies = await hooks.around(transaction.publications, async (rewrite) => {
+      await hooks.around(transaction.publications, async (rewrite) => {
         const attempt = (commands: Word[][]): Promise<RawReply> => {
           // The ACK aborts a repetition, so this needs no session. It also makes the commit strict.
-          const request = transaction.request("repeat", commands, rewrite);
+          const request = transaction.request("repeat", commands, withIdentities(lease, "", rewrite));
           attempts.push(request);
           if (mayShare && attempts.length === 1) return this.#batches.send(request, commands);
           return this.#send(request);
@@ -93,10 +94,9 @@ export class Committer {
           if (expiry.length === 0 || !(error instanceof AuthError)) throw error;
           return sendWith(last);
         });
-        return execReplies(reply);
+        execReplies(reply);
       });
       locks?.onCommit(ofLocks.length);
-      warnOfDroppedMessages(transport, lease, transaction, replies);
       if (checks.beside) await checks.beside;
       return { kind: "committed" };
     } catch (error) {
@@ -145,7 +145,7 @@ export class Committer {
         return reply;
       } catch (error) {
         if (!lacksRoom(error) || this.#stop.aborted || lease.loss !== undefined) throw error;
-        this.#pending?.noteRefusal(lease);
+        this.#pending.noteRefusal(lease);
         if (!this.#room.mayWait((error as RefusedError).cause, (refusedSince ??= now()), now())) throw error;
       }
       await pause(backoff(refusals), this.#stop);
@@ -164,27 +164,27 @@ export class Committer {
       if (lease.loss !== undefined) throw lease.error(lease.loss);
       return deferred("no_room", lease, error);
     }
-    if (!(error instanceof RefusedError)) {
-      const warning = [`${lease.label} may run again: ${messageOf(error)}`] as const;
-      return { ...outcomeFor("returned", lease, error), warning };
-    }
+    if (!(error instanceof RefusedError)) return returned(lease, error, `may run again: ${messageOf(error)}`);
     if ((error.command ?? 0) <= length) throw rejectionForShards(lease, error) ?? error;
     if (error instanceof FencedError) return deferred("lock_lost", lease, error);
     if (!hasCause(error, "delivery_ended")) throw error;
     // An earlier attempt may have committed the job. Otherwise the worker has lost it.
-    if (maybeApplied && (await this.#mayHaveCommitted(lease))) return { kind: "committed" };
-    return lost(lease, lease.error(ENDED), ENDED);
+    const hasCommitted = maybeApplied && (await this.#hasCommitted(lease));
+    if (hasCommitted) return { kind: "committed" };
+    if (hasCommitted === false) return lost(lease, lease.error(ENDED), ENDED);
+    const doubt = `the connection broke in the commit of ${lease.label}, so it is unknown whether that took effect`;
+    return { kind: "lost", error: new InDoubtError(doubt), warning: [doubt] };
   }
 
-  /** Returns false if the cluster still has the job, or if its history shows another end. */
-  async #mayHaveCommitted({
+  /** Returns undefined if the job is gone, and no history shows its end. */
+  async #hasCommitted({
     topic,
     group = "default",
     attempt,
     row,
     isDeadLetter,
-  }: JobLease): Promise<boolean> {
-    if (isDeadLetter) return true;
+  }: JobLease): Promise<boolean | undefined> {
+    if (isDeadLetter) return undefined;
     const id = String(row.first_id);
     const read = (words: Word[]): Promise<RawReply> => this.#send(new Request(words, "read"));
     try {
@@ -192,11 +192,14 @@ export class Committer {
       if (job && jobInfo(job).groups.some((it) => it.group === group)) return false;
       for await (const item of itemsOf(read, ["QHISTORY", topic, "CURSOR"], ["JOB", id, "MAXBODY", "0"])) {
         const event = jobEvent(item);
-        if (event.group === group) return event.outcome === "done" && event.attempt === attempt;
+        if (event.group !== group) continue;
+        // The failure of an earlier attempt says nothing about the end.
+        if (event.outcome === "failed" && event.attempt < attempt) break;
+        return event.outcome === "done" && event.attempt === attempt;
       }
     } catch {
       // A cluster may have no history, and a user may lack the right to read.
     }
-    return true;
+    return undefined;
   }
 }

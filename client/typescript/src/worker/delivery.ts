@@ -7,12 +7,14 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
+import { beginCaller, type ClientLock, endCaller } from "../callers.js";
 import { messageOf, UsageError } from "../errors.js";
-import { nextTurn, now, TimerAlarm } from "../io/time.js";
+import { nextTurn, now, pause, TimerAlarm } from "../io/time.js";
+import { EVENT_RESULT_BYTES_MAX } from "../jobs/format.js";
 import { ENDED } from "../leases.js";
-import { type LockLease, RELEASED } from "../lock-table.js";
+import type { Claim, LockLease } from "../lock-table.js";
 import type { JobLockOptions } from "../options.js";
-import type { RawReply } from "../protocol/frames.js";
+import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { Transaction } from "../transaction.js";
 import type { Commit } from "./commits.js";
@@ -25,23 +27,31 @@ import {
   encodeOrReject,
   failed,
   lost,
+  mentionsStopSignal,
   outcomeFor,
   libraryReject,
+  returned,
   Suspended,
 } from "./errors.js";
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
 import { Job, type JobDelivery, type JobLock } from "./job.js";
 import type { Holder, JobLease } from "./lease.js";
-import { lockIsBusy } from "./lock-waits.js";
+import { lockIsBusy, takeUnlessBusy } from "./lock-waits.js";
 import { JobLocks } from "./locks.js";
+import { earlyRelease, ownName } from "./mistakes.js";
 import { Progress } from "./progress.js";
 import { storedResult, type StoredResult } from "./results.js";
 import { Decision } from "./rules/decision.js";
-import { isFailure, type Outcome } from "./rules/outcome.js";
+import { isFailure, isWorkersNack, type Outcome } from "./rules/outcome.js";
+import { JobSlot, slotChanges } from "./slot.js";
 import { StepCalls } from "./steps/calls.js";
 import type { EndOf, StepDelivery } from "./steps/store.js";
 
-export const JOB_SCOPE = "quorate.job";
+const JOB_SCOPE = "quorate.job";
+// Each job begins with a copy of this context. In that of `run`, all jobs would share the stores of its
+// caller, such as the database session or the tenant of a request.
+const EMPTY_SCOPE = new AsyncResource(JOB_SCOPE);
+const STOP_SIGNAL_WAIT_MS = 500;
 const LIMIT_CHECK_MIN_MS = 100;
 const OVER_LIMIT = "it has run for longer than its timeLimit";
 const STOPPED = "the worker has stopped";
@@ -51,6 +61,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   readonly job: Job;
   data: unknown;
   hasReturned = false;
+  isTracked: boolean | undefined;
   readonly #lease: JobLease;
   readonly #worker: WorkerContext;
   readonly #decision = new Decision();
@@ -62,7 +73,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #isSuspended = false;
   /** The requests of steps that have no reply yet. */
   #requests = 0;
-  /** The wait for the set-up of the topic, which uses no time limit. */
+  /** The waits before the start of the handler, which use no time limit. */
   #setUpMs = 0;
   #hasWarnedOfLoop = false;
   #hasWarnedOfLateCall = false;
@@ -75,20 +86,27 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #guard: CallGuard | undefined;
   #limitAlarm: TimerAlarm | undefined;
   #listeners: ((error: unknown) => unknown)[] | undefined;
-  /** The plain locks under which the handler seems to have written to its transaction. */
-  #plainLocks: Set<LockLease> | undefined;
+  #slot: JobSlot | undefined;
+  /** The locks that the handler has taken through a client. Unless it is tracked, they may be those of others. */
+  #clientLocks: ClientLock[] | undefined;
 
   constructor(lease: JobLease, worker: WorkerContext) {
     this.#lease = lease;
     this.#worker = worker;
     this.job = worker.newJob?.(lease, this, worker.values) ?? new Job(lease, this, worker.values);
     lease.keep = worker.task?.keep;
-    lease.scope = worker.scope;
+    lease.scope = EMPTY_SCOPE;
     lease.holder = this;
   }
 
   async runHandler(): Promise<void> {
     try {
+      if (this.#lease.row.suspect) {
+        await this.#ownSlot().beAlone();
+        this.#setUpMs = now() - this.#lease.begunAt;
+        if (this.#worker.stopSignal.aborted) this.suspend("the worker stops");
+        this.checkOpen();
+      }
       // Without its settings, the topic would forget the name of this job too early.
       const setUp = this.#worker.setup?.compare(this.#lease.row.retention);
       if (setUp) {
@@ -99,7 +117,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
       if (rejection) await this.#showToHooks(rejection);
       if (this.#worker.timeLimit !== Infinity) this.#watchTimeLimit();
-      const value = await this.#worker.scope.runInAsyncScope(this.#callHandler, this);
+      const value = await EMPTY_SCOPE.runInAsyncScope(beginCaller, undefined, this, this.#worker.calls++);
       if (this.#isGivenUp) return;
       this.#close();
       this.hasReturned = !this.#isSuspended;
@@ -109,9 +127,11 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       this.#close();
       const verifying = this.#outcome() ? undefined : this.locks?.verify(decidingError(thrown));
       if (verifying) await verifying;
-      this.#answer(this.#outcome() ?? this.#outcomeOf(thrown));
+      const outcome = this.#outcome() ?? (this.#outcomeAtEnd = this.#outcomeOf(thrown));
+      if (outcome.kind === "failed" && !this.#finished) await this.awaitStopSignal(outcome.error);
+      this.#answer(outcome);
     } finally {
-      if (this.#isGivenUp) this.#worker.app?.countOverrun(-1);
+      if (this.#isGivenUp) this.#worker.app.countOverrun(-1);
     }
   }
 
@@ -119,6 +139,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   onLoss(loss: string): void {
     this.locks?.endWaits(this.#lease.error(loss));
+    slotChanges.ring();
   }
 
   takeNextDelivery(): boolean {
@@ -136,6 +157,20 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#finish(this.#outcome()!);
   }
 
+  // For the client
+
+  noteLock(lock: ClientLock): void {
+    this.#clientLocks = [...(this.#clientLocks ?? []).filter((other) => !other.isReleased), lock];
+  }
+
+  checkOwnName(command: Word[], cluster: string): boolean {
+    const fault = !this.#decision.isClosed && ownName(this.#lease, command);
+    if (!fault || cluster !== this.#worker.transport.cluster) return false;
+    const error = this.decide(this.#mistake(fault));
+    if (this.isTracked) throw error;
+    return true;
+  }
+
   // For the job
 
   get steps(): StepCalls {
@@ -150,10 +185,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#transaction ??= new Transaction();
     this.#transaction.values = this.#worker.values;
     this.#transaction.keepsContexts = this.#worker.hooks.publish !== undefined;
-    this.#transaction.onCommand ??= (command) => {
-      this.#notePlainLocks();
-      if (command) this.#worker.mistakes.checkOwnName(this.#lease, command);
-    };
+    this.#transaction.onCommand ??= (command) => this.#checkCommand(command);
     if (this.#decision.isClosed) this.#transaction.seal();
     return this.#transaction;
   }
@@ -165,7 +197,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   setProgress(value: unknown): Promise<void> {
     this.progress ??= new Progress(this.#lease, this.#worker, this.#decision);
-    const mayReplay = this.#worker.task && !this.#decision.isClosed;
+    const mayReplay = !this.#decision.isClosed;
     const stored = mayReplay ? this.steps.report(this.progress, value) : this.progress.store(value, false);
     return stored.catch(async (error) => {
       // Without a turn, a loop that catches this error would stop the event loop for ever.
@@ -175,22 +207,29 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   takeLock(name: string, options: JobLockOptions): Promise<JobLock> {
-    const { locks, shardCheck, task, app, lockWait = Infinity } = this.#worker;
+    const { locks, shardCheck } = this.#worker;
     this.checkOpen();
     this.locks ??= new JobLocks(locks, this.#lease.id, {
       checkShard: (claim) =>
         shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
-          throw task ? this.fail(libraryReject(messageOf(error))) : error;
+          throw this.fail(libraryReject(messageOf(error)));
         }),
-      acquire: (claim) =>
-        app && claim.wait === Infinity
-          ? app.locks.take(claim, lockWait, {
-              onBusy: (busy) => this.decide(lockIsBusy(this.#lease, busy)),
-              onStop: () => this.suspend("the worker stops"),
-            })
-          : locks.acquireOrThrow(claim),
+      acquire: (claim) => this.#ownSlot().lendDuring(this.#acquire(claim)),
     });
     return this.locks.take(name, options, this.#lease.ttl);
+  }
+
+  #acquire(claim: Claim): Promise<LockLease> {
+    const { locks, lockWait } = this.#worker;
+    if (lockWait === Infinity || claim.wait !== Infinity) return locks.acquireOrThrow(claim);
+    return takeUnlessBusy(this.#worker, claim, {
+      onBusy: (heldMs) => this.decide(lockIsBusy(this.#lease, claim.name, heldMs)),
+      onStop: () => this.suspend("the worker stops"),
+    });
+  }
+
+  #ownSlot(): JobSlot {
+    return (this.#slot ??= new JobSlot(this.#lease, this.#worker, this));
   }
 
   // For the steps and the guard
@@ -208,9 +247,23 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     throw new UsageError("the handler of this job has ended; is an await missing in it?");
   }
 
+  /** Precedes the commit of a step. */
+  checkLocksOf(transaction: Transaction): void {
+    const fault = earlyRelease(transaction.locks);
+    if (fault) throw this.decide(this.#mistake(fault));
+  }
+
+  /** A child process can die of the signal for a stop before this process has handled its own. */
+  async awaitStopSignal(error: unknown): Promise<void> {
+    if (mentionsStopSignal(error)) return await pause(STOP_SIGNAL_WAIT_MS, this.#worker.stopSignal);
+    // Signals are read between these two turns.
+    await nextTurn();
+    await nextTurn();
+  }
+
   /** Only the first outcome counts. Returns the error that the call must throw. */
   decide(outcome: Outcome): unknown {
-    const { error } = this.#decision.decide(outcome);
+    const { error } = this.#decision.decide(this.#excusedInStop(outcome));
     return this.#outcome()?.error ?? error;
   }
 
@@ -268,7 +321,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #parseBody(): Error | undefined {
     const { values, task } = this.#worker;
     try {
-      task?.checkResult(values);
+      task?.checkResult();
     } catch (error) {
       return libraryReject(messageOf(error));
     }
@@ -283,7 +336,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     }
   }
 
-  #callHandler(): unknown {
+  callHandler(): unknown {
     const { job } = this;
     const { handler, hooks } = this.#worker;
     const scope = new AsyncResource(JOB_SCOPE);
@@ -303,7 +356,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   /** Hooks also see a job whose body is wrong, so that it has a trace. They cannot change its outcome. */
   async #showToHooks(rejection: Error): Promise<never> {
-    const { scope, hooks } = this.#worker;
+    const { hooks } = this.#worker;
+    const scope = EMPTY_SCOPE.runInAsyncScope(() => new AsyncResource(JOB_SCOPE));
     const next = (): Promise<never> => {
       this.#lease.scope = new AsyncResource(JOB_SCOPE);
       return Promise.reject(rejection);
@@ -316,10 +370,19 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     throw rejection;
   }
 
-  /** A lock counts if it is newer than the job. AsyncLocalStorage is exact, but slows each promise. */
-  #notePlainLocks(): void {
-    for (const lock of this.#worker.locks.plainLocksSince(this.#lease.begunAt))
-      (this.#plainLocks ??= new Set()).add(lock);
+  #checkCommand(command: Word[]): void {
+    const fault = ownName(this.#lease, command);
+    if (fault) throw this.fail(libraryReject(fault));
+    const { locks } = this.#transaction!;
+    for (const lock of this.#clientLocks ?? [])
+      if (!lock.isReleased && !locks.includes(lock)) locks.push(lock);
+  }
+
+  /** The call may come from other code unless the job is tracked. Its next delivery in this process is. */
+  #mistake(fault: string): Outcome {
+    const error = libraryReject(fault);
+    if (this.isTracked) return classify(this.#lease, error);
+    return returned(this.#lease, new Suspended(fault), `will run again, to find out whether ${fault}`);
   }
 
   /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
@@ -333,7 +396,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const checkAfter = (duration: number): void => {
       const deadline = now() + duration;
       alarm.set(deadline);
-      this.#worker.app?.noteDeadline(this.#lease, deadline);
+      this.#worker.app.noteDeadline(this.#lease, deadline);
     };
     const alarm = new TimerAlarm(() => {
       const left = this.#timeLeft();
@@ -362,10 +425,17 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     return classify(this.#lease, thrown, this.locks, this.#steps?.adviceOnRunningStep());
   }
 
+  /** The signal of the stop may have ended a child process, or the program may have closed what jobs need. */
+  #excusedInStop(outcome: Outcome): Outcome {
+    if (outcome.kind !== "failed" || !this.#worker.stopSignal.aborted) return outcome;
+    return returned(this.#lease, outcome.error, "will run again: it failed during the stop", outcome.error);
+  }
+
   #close(): void {
     this.#decision.close();
+    endCaller(this);
     this.#limitAlarm?.clear();
-    if (this.#limitAlarm) this.#worker.app?.noteDeadline(this.#lease, Infinity);
+    if (this.#limitAlarm) this.#worker.app.noteDeadline(this.#lease, Infinity);
     this.#transaction?.seal();
   }
 
@@ -378,6 +448,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const decided = this.#outcome();
     if (decided) return this.#answer(decided);
     this.#checkReturn(value);
+    const fault = this.#clientLocks && earlyRelease(this.transaction.locks);
+    if (fault) return this.#answer(this.#mistake(fault));
     const result = this.#resultOf(value);
     if (progress?.held) progress.flush().catch(() => undefined);
     const time = now();
@@ -391,16 +463,20 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   #resultOf(value: unknown): StoredResult | undefined {
-    const { values, resultsInHistory, mistakes, task } = this.#worker;
+    const { values, resultsInHistory, task } = this.#worker;
     const lease = this.#lease;
     if (!lease.hasResult && (!resultsInHistory || lease.isDeadLetter)) return undefined;
     try {
-      if (task) value = task.toStored("result", value, values);
+      if (task) value = task.toStored("result", value);
     } catch (error) {
       throw libraryReject(messageOf(error));
     }
     const result = storedResult(lease, encodeOrReject(values, value), resultsInHistory);
-    if (result.isTooLargeForEvent && !task) mistakes.warnOfLargeResult(lease);
+    if (result.isTooLargeForEvent && !task) {
+      const limit = `an event keeps at most ${EVENT_RESULT_BYTES_MAX} bytes; store large data elsewhere`;
+      const warning = `the result of ${lease.label} is too large for the history: ${limit}`;
+      values.warnOnce(`large result in ${lease.topic}`, warning);
+    }
     return result;
   }
 
@@ -410,8 +486,6 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (value && types.isGeneratorObject(value)) {
       throw new UsageError("the handler has returned a generator, which nothing would run; iterate over it");
     }
-    const released = this.#plainLocks && [...this.#plainLocks].find(({ loss }) => loss === RELEASED);
-    if (released) this.#worker.mistakes.warnOfEarlyRelease(this.#lease, released.name);
   }
 
   async #commit(isOverdue: boolean, commit?: Commit): Promise<Outcome> {
@@ -431,12 +505,12 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   /**
-   * In an app, a mere result commits without a slot. The next job could depend on other writes, or on
+   * A mere result commits without a slot. The next job could depend on other writes, or on
    * locks. A job that a crash of the next job could kill keeps its slot too.
    */
   #tryFreeSlot({ transaction, locks, result }: Commit): void {
     const { app, supply } = this.#worker;
-    if (!app || !result || !transaction.isEmpty || locks?.holdsAny || this.#lease.isAtRiskInCrash) return;
+    if (!result || !transaction.isEmpty || locks?.holdsAny || this.#lease.isAtRiskInCrash) return;
     if (app.pending.tryAdd(this.#lease, result.bytes)) supply.freeSlot(this.#lease);
   }
 
@@ -453,7 +527,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #giveUp(why: string, outcome: Outcome): void {
     if (!this.#decision.isClosed) {
       this.#isGivenUp = true;
-      this.#worker.app?.countOverrun(1);
+      this.#worker.app.countOverrun(1);
     }
     if (!this.#outcome()) this.#outcomeAtEnd = outcome;
     this.#close();
@@ -469,6 +543,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   #finish(outcome: Outcome, time?: number): void {
     if (this.#finished) return;
+    if (!this.#isGivenUp) outcome = this.#excusedInStop(outcome);
     this.#finished = outcome;
     const { transport, entryCache, supply } = this.#worker;
     if (outcome.warning) {
@@ -477,18 +552,26 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     }
     if (this.#steps && (outcome.error === undefined || isFailure(outcome)))
       entryCache.take(this.#lease.jobKey);
-    this.#worker.app?.noteOutcome(this.#lease, outcome);
+    this.#worker.app.noteOutcome(this.#lease, outcome);
     if (this.#listeners) this.#callListeners(outcome);
     this.locks?.endWaits(this.#lease.error("it has ended"));
     this.locks?.release();
-    supply.finish(this.#lease, outcome, this.progress?.writing, time);
+    const slot = this.#slot;
+    let earlier = this.progress?.writing;
+    slot?.leave();
+    // A NACK clears the crashes of a job that runs alone, although this one has not shown that it is healthy.
+    if (slot && this.#lease.row.suspect && isWorkersNack(outcome))
+      earlier = Promise.all([earlier, slot.share()]);
+    const answered = supply.finish(this.#lease, outcome, earlier, time);
+    // Until its answer has arrived, the crash of another job would kill a suspect.
+    if (slot) void Promise.resolve(answered).then(() => slot.admitOthers());
   }
 
   #callListeners(outcome: Outcome): void {
     for (const listener of this.#listeners!.splice(0).reverse()) {
-      new Promise((resolve) => resolve(listener(outcome.error))).catch((error) =>
-        this.#worker.transport.warn("a job.onOutcome callback failed", error),
-      );
+      new Promise((resolve) =>
+        resolve(this.#lease.scope!.runInAsyncScope(listener, undefined, outcome.error)),
+      ).catch((error) => this.#worker.transport.warn("a job.onOutcome callback failed", error));
     }
   }
 }

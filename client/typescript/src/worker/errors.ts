@@ -95,6 +95,18 @@ export function deferred(kind: "lock_lost" | "no_room", lease: JobLease, error: 
   return { ...outcomeFor(kind, lease, error, { reason }), warning };
 }
 
+/** The job runs again at once, with a warning but without a failure. */
+export function returned(lease: JobLease, error: unknown, why: string, cause?: unknown): Outcome {
+  return { ...outcomeFor("returned", lease, error), warning: [`${lease.label} ${why}`, cause] };
+}
+
+/** Returns whether an error may come from a child process that the signal of a stop has ended. */
+export function mentionsStopSignal(error: unknown): boolean {
+  const { signal, code, status, exitCode } = Object(error) as Record<string, unknown>;
+  const marks = [signal, code, status, exitCode].filter((mark) => ["string", "number"].includes(typeof mark));
+  return /SIGTERM|SIGINT|\b(143|130)\b/.test([describe(error).split("\n", 1)[0], ...marks].join(" "));
+}
+
 export function lost({ label }: JobLease, error: unknown, loss: string): Outcome {
   return { kind: "lost", error, warning: [`${label} ${loss === REMOVED ? "was removed" : TOO_LATE}`] };
 }
@@ -137,12 +149,12 @@ export function encodeOrReject(values: Values, value: unknown, step?: string): W
   }
 }
 
-/** A commit across shards can never succeed, so the job of a task does not try again. */
-export function rejectionForShards({ keep, topic }: JobLease, error: unknown): Reject | undefined {
-  if (keep === undefined || !hasCode(error, "CROSSSLOT")) return undefined;
+/** A commit across shards can never succeed, so the job does not try again. */
+export function rejectionForShards({ topic }: JobLease, error: unknown): Reject | undefined {
+  if (!hasCode(error, "CROSSSLOT")) return undefined;
   const tag = tagOf(topicName(topic)).toString();
   return libraryReject(
-    `each name in job.transaction needs the tag {${tag}} of its task: ${messageOf(error)}`,
+    `each name in job.transaction needs the tag {${tag}} of its topic: ${messageOf(error)}`,
   );
 }
 

@@ -11,7 +11,6 @@ import {
   timeLeft,
 } from "../arguments.js";
 import { UsageError } from "../errors.js";
-import { idempotencyKey } from "../idempotency-key.js";
 import { IDENTITY_HEADER, LIFETIME_MS, SCHEDULED_HEADER } from "../jobs/format.js";
 import { Message, publication, type Publication, textsOf, withResult } from "../messages.js";
 import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "../options.js";
@@ -20,6 +19,7 @@ import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
 import type { TaskUse } from "../tasks/setup.js";
 import type { Transaction } from "../transaction.js";
 import type { Values } from "../values.js";
+import { libraryReject } from "./errors.js";
 import type { CallGuard } from "./guard.js";
 import type { JobLease } from "./lease.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -42,7 +42,7 @@ export interface Child<Result = unknown> {
   result(): Promise<Result>;
 }
 
-/** The PUB of a child, without PARENT. */
+/** The PUB of a child, without PARENT and its identity. */
 export type Spawn = Publication & { readonly name: string };
 
 /** What a job needs from `StepCalls`. */
@@ -56,7 +56,12 @@ export interface Steps {
     orClose: boolean,
     parse: (json: unknown) => unknown,
   ): Promise<unknown>;
-  spawn(spawns: Spawn[], use?: TaskUse): Promise<number[]>;
+  /** Each of several messages gets a number after `name`. */
+  spawn(
+    name: string,
+    messages: Publication | Publication[],
+    use?: TaskUse,
+  ): Promise<Pick<Child, "name" | "id">[]>;
   join(names: string[]): Promise<void>;
   result(name: string): Promise<unknown>;
 }
@@ -104,11 +109,12 @@ export function timeoutWords(call: "waitFor" | "receive", options: WaitOptions):
   return words;
 }
 
-/** Gives each body the name of its child. */
-export function numbered(name: string, bodies: Iterable<unknown>): [string, unknown][] {
-  text("name", name);
-  checkIterable("bodies", bodies);
-  return Array.from(bodies, (body, number) => [`${name} ${number}`, body]);
+/** How the children of one call are published and read. */
+export interface ChildKind {
+  readonly topic: string;
+  readonly use?: TaskUse;
+  message(body: unknown): Publication;
+  read(result: unknown): unknown;
 }
 
 /** A message that a worker has given to its handler. */
@@ -163,19 +169,14 @@ export class Job<Body = unknown> extends Message {
    * Returns a UUID with which another system can drop a repeated request. It stays the same in each
    * attempt, after a retry of the dead letter and in a backup. Each job, group and label has its own.
    *
-   * A job that this one spawns or publishes can be a new job after a restore. So make its key here,
-   * and pass that in its body. The children of a task's job do not need that.
+   * A child, and a job from `transaction`, keeps its keys if it is published again after a restore.
    */
   idempotencyKey(label: string): string;
   idempotencyKey(label: string, ...surplus: unknown[]): string {
     // Without a part of its label, even a number, two payments would have one key.
     if (surplus.some((part) => part !== undefined) && !isFromLoop(label, surplus))
       throw new TypeError("job.idempotencyKey takes at most 1 argument; put all parts into one label");
-    text("the label", label);
-    const { row } = this.#lease;
-    const identity = row.headers[IDENTITY_HEADER];
-    if (identity) return idempotencyKey([String(identity), this.topic, this.group ?? "default", label]);
-    return idempotencyKey([row.salt, this.topic, this.group ?? "default", this.firstId, label]);
+    return this.#lease.idempotencyKey(text("the label", label));
   }
 
   /** The option `key` of the message, or null. */
@@ -205,9 +206,8 @@ export class Job<Body = unknown> extends Message {
    * or `JobLostError`. A worker that dies calls nothing, so work that must follow belongs into
    * `transaction`.
    *
-   * If the connection breaks during the commit, the function can get `undefined` although this
-   * delivery has not committed: for a removed job, or twice for one job. The transaction still commits
-   * at most once, so publish a message in it for an effect that must follow the commit.
+   * It gets `InDoubtError` if the connection broke during the commit, and the worker cannot tell whether
+   * that took effect. A job without a result or a transaction has no commit, and can still run again.
    */
   onOutcome(listener: (error: unknown) => unknown): void {
     checkFunction("the listener", listener);
@@ -244,7 +244,7 @@ export class Job<Body = unknown> extends Message {
    * Waits for a lock that fences `transaction`, and is released with the job's commit or failure.
    * A second call with this name returns the same lock, or throws `UsageError` if it asks for
    * another mode. In a cluster with several shards, the name needs the `{tag}` of the topic.
-   * Without a `wait`, an app's `lockWait` applies.
+   * Without a `wait`, an app's `lockWait` applies. After 10 s in the line, the job lends its slot.
    */
   lock(name: string, options: JobLockOptions = {}): Promise<JobLock> {
     return this.#delivery.guard.call(async () => {
@@ -264,8 +264,9 @@ export class Job<Body = unknown> extends Message {
    *
    * This call and the five below each need a name of their own.
    */
-  step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
-    if (arguments.length > 2) this.warnOfStepArguments();
+  step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T>;
+  step<T>(name: string, work: () => T | PromiseLike<T>, ...surplus: unknown[]): Promise<T> {
+    if (surplus[0] !== undefined) return this.refuseStepArguments();
     const replayed = typeof work === "function" && this.#delivery.guard.replay(this.#delivery.steps, name);
     if (replayed) return replayed as Promise<T>;
     return this.callSteps(async (steps) => {
@@ -278,9 +279,10 @@ export class Job<Body = unknown> extends Message {
    * Leaves the handler, which runs again after `duration` ms, or after a signal with this name. A
    * negative time means now, as it does for `waitFor`, `spawn`, `Retry` and `Postpone`.
    */
-  sleep(name: string, duration: number): Promise<void> {
-    if (arguments.length > 2)
-      this.#values.warnOnce("arguments of sleep", "job.sleep uses only a name and a number of milliseconds");
+  sleep(name: string, duration: number): Promise<void>;
+  sleep(name: string, duration: number, ...surplus: unknown[]): Promise<void> {
+    if (surplus[0] !== undefined)
+      return this.#refuse("job.sleep takes only a name and a number of milliseconds");
     return this.callSteps(async (steps) => {
       await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", timeLeft(duration)))]);
     });
@@ -313,8 +315,8 @@ export class Job<Body = unknown> extends Message {
   ): Promise<Child<Result>>;
   spawn(name: string, topic: string, body: unknown, options: SpawnOptions = {}): Promise<Child> {
     return this.callSteps(async (steps) => {
-      const [child] = await this.#spawn(steps, topic, [[text("name", name), body]], options);
-      return child!;
+      const kind = this.childKind(topic, options);
+      return this.#child(kind, (await steps.spawn(name, kind.message(body), kind.use))[0]!);
     });
   }
 
@@ -327,7 +329,7 @@ export class Job<Body = unknown> extends Message {
   ): Promise<Child<Result>[]>;
   /**
    * Like `spawn` for each body, but in few commits. With the name "photo", the children are "photo 0",
-   * "photo 1" and so on. So each delivery must pass the bodies in the same order. If the children
+   * "photo 1" and so on. A later delivery finds the child of each body, also in another order. If they
    * exceed a limit of the job, none is published. After another error, some may be published, and the
    * next delivery publishes the others.
    */
@@ -344,7 +346,10 @@ export class Job<Body = unknown> extends Message {
     options: SpawnOptions = {},
   ): Promise<Child[]> {
     return this.callSteps(async (steps) => {
-      return await this.#spawn(steps, topic, numbered(name, bodies), options);
+      checkIterable("bodies", bodies);
+      const kind = this.childKind(topic, options);
+      const messages = Array.from(bodies, (body) => kind.message(body));
+      return (await steps.spawn(name, messages, kind.use)).map((child) => this.#child(kind, child));
     });
   }
 
@@ -362,13 +367,8 @@ export class Job<Body = unknown> extends Message {
     });
   }
 
-  /** Takes the bodies by the names of their children. */
-  async #spawn(
-    steps: Steps,
-    topic: string,
-    bodies: [string, unknown][],
-    options: SpawnOptions,
-  ): Promise<Child[]> {
+  /** @internal */
+  protected childKind(topic: string, options: SpawnOptions): ChildKind {
     checkSpawn(options);
     const shared = publication(topic, "", {
       ...options,
@@ -377,21 +377,28 @@ export class Job<Body = unknown> extends Message {
       tenant: options.tenant ?? this.#lease.row.tenant,
     });
     const { words, headers } = withResult(shared, options, String(LIFETIME_MS));
-    const spawns = bodies.map(([name, body]) => {
-      return { name, words: words.with(2, this.#values.body(body, options.json)), headers };
-    });
-    const ids = await steps.spawn(spawns);
-    return spawns.map(({ name }, at) => this.#child(name, topic, ids[at]!));
+    return {
+      topic,
+      message: (body) => ({ words: words.with(2, this.#values.body(body, options.json)), headers }),
+      read: (result) => result,
+    };
   }
 
-  #child(name: string, topic: string, id: number): Child {
-    return { name, topic, id, result: () => this.callSteps((steps) => steps.result(name)) };
+  #child(kind: ChildKind, { name, id }: Pick<Child, "name" | "id">): Child {
+    const result = (): Promise<unknown> =>
+      this.callSteps(async (steps) => kind.read(await steps.result(name)));
+    return { name, topic: kind.topic, id, result };
   }
 
   /** @internal */
-  protected warnOfStepArguments(): void {
-    const advice = "write job.step(name, () => work(argument))";
-    this.#values.warnOnce("arguments of step", `job.step passes no arguments to its function; ${advice}`);
+  protected refuseStepArguments(): Promise<never> {
+    return this.#refuse(
+      "job.step passes no arguments to its function; write job.step(name, () => work(argument))",
+    );
+  }
+
+  #refuse(fault: string): Promise<never> {
+    return this.callSteps(() => Promise.reject(this.#delivery.fail(libraryReject(fault)) as Error));
   }
 
   /** @internal */

@@ -4,6 +4,7 @@
 // is refused anyway.
 
 import type { AsyncResource } from "node:async_hooks";
+import type { Caller } from "../callers.js";
 import { JobLostError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import { now } from "../io/time.js";
@@ -17,7 +18,7 @@ export const REMOVED = "it was removed";
 const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
 
 /** The delivery whose handler has the job. */
-export interface Holder {
+export interface Holder extends Caller {
   onLoss(loss: string): void;
   /** Returns whether the handler goes on with the next delivery of its job, after an overdue lease. */
   takeNextDelivery(): boolean;
@@ -55,7 +56,7 @@ export class JobLease extends Lease {
     // In Latin-1, two names that are not UTF-8 stay different.
     this.tenant = row.tenant?.toString("latin1");
     this.row = row;
-    this.isAtRiskInCrash = row.failures !== 0 || this.isLastAttempt;
+    this.isAtRiskInCrash = row.failures !== 0 || Boolean(row.suspect) || this.isLastAttempt;
     this.waitingSince = receivedAt;
     this.restart(receivedAt);
   }
@@ -64,9 +65,9 @@ export class JobLease extends Lease {
     return labelOf(this);
   }
 
-  /** Jobs of two topics can have the same id. */
+  /** Jobs of two topics or groups can have the same id. */
   get jobKey(): string {
-    return `${this.id} ${this.topic}`;
+    return JSON.stringify([this.id, this.topic, this.group]);
   }
 
   get isDeadLetter(): boolean {
@@ -92,6 +93,13 @@ export class JobLease extends Lease {
       headers[IDENTITY_HEADER]?.toString() ??
       idempotencyKey([salt, this.topic, this.group ?? "default", first_id])
     );
+  }
+
+  idempotencyKey(label: string): string {
+    const { headers, salt, first_id } = this.row;
+    const identity = headers[IDENTITY_HEADER];
+    if (identity) return idempotencyKey([String(identity), this.topic, this.group ?? "default", label]);
+    return idempotencyKey([salt, this.topic, this.group ?? "default", first_id, label]);
   }
 
   /** The lifetime of the job's keys after its end. */

@@ -1,30 +1,19 @@
 // Tells the cluster with QSERVE that a run serves its topics, so that it is listed while it is full.
 //
-// No job depends on this, so nothing waits for it, and no refusal is reported.
+// With 0 slots, it announces the stop. From then on, the end of the connection counts against no job.
+// Nothing waits for either, and no refusal is reported.
 
 import { hasCause, hasCode } from "../errors.js";
 import { now, TimerAlarm } from "../io/time.js";
 import type { Transport } from "../io/transport.js";
 import type { Source } from "../messages.js";
 import { Request } from "../protocol/request.js";
-import { workerName } from "./supply.js";
 
 // A node holds each request for a shard without a leader, and jobs need the other places.
 const BATCH_REQUESTS = 64;
 const FIRST_PAUSE_MS = 1000;
 const PAUSE_MAX_MS = 30_000;
 const WITHDRAW_WITHIN_MS = 3000;
-
-/** The runs of a client need different names, because one name means shared slots. */
-const namesOf = new WeakMap<Transport, Set<string>>();
-
-function takeName(transport: Transport): string {
-  const names = namesOf.get(transport) ?? new Set();
-  let name = workerName();
-  for (let number = 2; names.has(name); number++) name = `${workerName()}#${number}`;
-  namesOf.set(transport, names.add(name));
-  return name;
-}
 
 /** Returns true for a refusal that no repetition ends, such as that of a missing right. */
 function willLast(error: unknown): boolean {
@@ -35,52 +24,60 @@ function willLast(error: unknown): boolean {
 export class Presence {
   readonly #transport: Transport;
   readonly #sources: Source[];
-  readonly #slots: number;
+  #slots: number;
   readonly #name: string;
   readonly #alarm = new TimerAlarm(() => this.#beginRound());
   readonly #listener = { onDisconnect: () => this.#onNewConnection() };
   readonly #unanswered = new Map<Request, Source>();
-  /** The topics that the present connection may serve. */
-  readonly #announced = new Set<Source>();
+  /** Whether the present connection may serve a topic. */
+  #isAnnounced = false;
   #unsent: Source[] = [];
   #forNextRound: Source[] = [];
   #pause = FIRST_PAUSE_MS;
 
   /** Begins the first round. */
-  constructor(transport: Transport, sources: Source[], slots: number) {
+  constructor(transport: Transport, sources: Source[], name: string, slots: number) {
     this.#transport = transport;
     this.#sources = sources;
     this.#slots = slots;
-    this.#name = takeName(transport);
+    this.#name = name;
     transport.listeners.add(this.#listener);
     this.#onNewConnection();
   }
 
+  /** Withdraws all topics at once, because a FETCH may have got a job before its topic was announced. */
   stop(): void {
-    if (!this.#transport.listeners.delete(this.#listener)) return;
-    namesOf.get(this.#transport)?.delete(this.#name);
+    if (this.#slots === 0) return;
+    this.#slots = 0;
     this.#abandonRest();
-    for (const source of this.#announced) {
-      const request = this.#request(source, 0);
-      request.deadline = now() + WITHDRAW_WITHIN_MS;
-      this.#submit(request);
-    }
+    if (this.#isAnnounced) this.#beginWithAll();
+  }
+
+  /** The run has ended. The requests that are under way go on. */
+  close(): void {
+    this.#transport.listeners.delete(this.#listener);
+    this.#unanswered.clear();
+    this.#alarm.clear();
   }
 
   #onNewConnection(): void {
     this.#abandonRest();
-    this.#announced.clear();
+    this.#isAnnounced = false;
+    if (this.#slots > 0) this.#beginWithAll();
+  }
+
+  #beginWithAll(): void {
     this.#forNextRound = [...this.#sources];
     this.#pause = FIRST_PAUSE_MS;
     this.#beginRound();
   }
 
   #abandonRest(): void {
-    const unanswered = [...this.#unanswered];
+    const unanswered = [...this.#unanswered.keys()];
     this.#unanswered.clear();
     this.#alarm.clear();
-    for (const [request, source] of unanswered) {
-      if (request.isSent) this.#announced.add(source);
+    for (const request of unanswered) {
+      this.#isAnnounced ||= request.isSent;
       this.#transport.abandon(request);
     }
   }
@@ -88,12 +85,12 @@ export class Presence {
   #beginRound(): void {
     this.#unsent = this.#forNextRound;
     this.#forNextRound = [];
-    this.#sendBatch(1);
+    this.#sendBatch(this.#slots > 0 ? 1 : Infinity);
   }
 
   #sendBatch(count: number): void {
     for (const source of this.#unsent.splice(0, count)) {
-      this.#unanswered.set(this.#request(source, this.#slots), source);
+      this.#unanswered.set(this.#request(source), source);
     }
     for (const request of [...this.#unanswered.keys()]) {
       request.onDone = () => this.#onReply(request);
@@ -101,11 +98,13 @@ export class Presence {
     }
   }
 
-  #request({ topic, group }: Source, slots: number): Request {
+  #request({ topic, group }: Source): Request {
+    const slots = this.#slots;
     const words = ["QSERVE", topic, this.#name, String(slots)];
     if (group !== undefined) words.push("GROUP", group);
     const request = new Request(words, slots > 0 ? "read" : "never");
     request.isOptional = true;
+    if (slots === 0) request.deadline = now() + WITHDRAW_WITHIN_MS;
     return request;
   }
 
@@ -118,7 +117,7 @@ export class Presence {
     if (!source) return;
     this.#unanswered.delete(request);
     if (willLast(request.error)) return this.#abandonRest();
-    if (request.sentAt > 0) this.#announced.add(source);
+    this.#isAnnounced ||= request.sentAt > 0;
     if (request.error) this.#forNextRound.push(source);
     if (this.#unanswered.size > 0) return;
     if (this.#unsent.length > 0) {

@@ -1,12 +1,10 @@
-// Fetches the jobs of a worker, keeps those that wait for a free slot, and starts them.
+// Fetches the jobs of one handler, keeps those that wait for a free slot, and starts them.
 //
-// A worker fetches one job for each idle handler, and as many ahead as `Prefetch` allows. A job that
-// then finds no handler goes back to the topic, so that it does not wait behind a slow one while
-// other workers are idle.
-//
-// The protected members are for the supplies of an app, which share their slots.
+// A supply fetches one job for each slot that it is offered, and as many ahead as `Prefetch` allows. A job
+// that then finds no slot goes back to the topic, so that it does not wait behind a slow one while other
+// workers are idle.
 
-import { hostname } from "node:os";
+import type { Core } from "../core.js";
 import { isTransient, messageOf, RefusedError } from "../errors.js";
 import { now, TimerAlarm } from "../io/time.js";
 import { type Transport, WITHDRAWN } from "../io/transport.js";
@@ -19,6 +17,8 @@ import { Answers } from "./answers.js";
 import { JobLease, REMOVED } from "./lease.js";
 import type { Outcome } from "./rules/outcome.js";
 import { fetchCount, limitsIn, Prefetch, type TopicInfo } from "./rules/prefetch.js";
+import { rateIntervalIn, type Turns } from "./rules/turns.js";
+import { isHeld, slotChanges } from "./slot.js";
 
 const PREFETCH_BYTES_MAX = 16 << 20;
 const LIMITS_TIMEOUT_MS = 5000;
@@ -31,15 +31,10 @@ const MINUTE_MS = 60_000;
 const BLOCK_AHEAD_AMONG_TENANTS_MS = 1000;
 const OVERDUE_PAUSE_MS = 100;
 const ERROR_PAUSE_MS = 1000;
-// Jobs begin for this long without a pause. Handlers that never wait must not delay answers and renewals.
-export const TURN_MS = 10;
-// With the process id, the name of a worker then fits into its 128 bytes.
-const HOST_BYTES_MAX = 112;
-
-/** Returns what leases and events show of this process. */
-export function workerName(): string {
-  return `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
-}
+// Without BLOCK, a FETCH whose reply is in doubt would count a failure.
+const BLOCK_IN_TURN_MS = 1;
+const ASK_LIMITS_AFTER_MS = 10_000;
+const NO_JOBS: readonly JobLease[] = [];
 
 export interface SupplySettings {
   readonly source: Source;
@@ -47,13 +42,22 @@ export interface SupplySettings {
   readonly concurrency: number;
 }
 
-export interface Consumer extends SupplySettings {
-  /** Runs the job, and calls `finish` later. */
-  start(lease: JobLease): void;
+/** The run of an app. */
+export interface Consumer {
+  /** What leases and events show of it. */
+  readonly name: string;
+  /** Runs a job of the handler at this position, and calls `finish` later. */
+  start(lease: JobLease, handler: number): void;
   /** No further job can be fetched. */
-  onError(error: unknown): void;
-  /** `isDrained` may have changed. */
-  onProgress(): void;
+  fail(error: unknown): void;
+}
+
+/** The slots that the supplies of an app share. */
+export interface SupplyHost {
+  readonly consumer: Consumer;
+  readonly turns: Turns | undefined;
+  running: number;
+  advance(time: number): void;
 }
 
 export class Supply {
@@ -61,30 +65,36 @@ export class Supply {
   readonly #prefetch = new Prefetch();
   readonly #transport: Transport;
   readonly #keeper: LeaseKeeper;
-  readonly #consumer: Consumer;
+  readonly #settings: SupplySettings;
+  /** Its position in the app. */
+  readonly #number: number;
+  readonly #host: SupplyHost;
   readonly #alarm = new TimerAlarm(() => this.#onAlarm());
   readonly #listener = {
-    onDisconnect: () => this.#interrupt(),
+    onDisconnect: () => this.#giveBack(),
     // The reply that delivers a removed job may have come in the same read, and must be handled first.
     onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
   };
-  readonly #name = workerName();
-  protected readonly ready = new Fifo<JobLease>();
+  readonly #ready = new Fifo<JobLease>();
   readonly #running = new Set<JobLease>();
   /** The jobs with pending results. */
   readonly #committing = new Set<JobLease>();
   #readyBytes = 0;
-  #turnEndsAt = 0;
-  #isYielding = false;
+  #hasStarted = false;
   #isStopping = false;
   #fetch: Request | undefined;
   #fetchAt = 0;
+  #fetchedAt = 0;
+  #askLimitsAt = 0;
+  #rateIntervalMs = 0;
 
-  constructor(transport: Transport, keeper: LeaseKeeper, consumer: Consumer) {
-    this.#answers = new Answers(transport, consumer.source, () => this.#advance());
+  constructor({ transport, keeper }: Core, settings: SupplySettings, number: number, host: SupplyHost) {
+    this.#answers = new Answers(transport, settings.source, () => this.#advance());
     this.#transport = transport;
     this.#keeper = keeper;
-    this.#consumer = consumer;
+    this.#settings = settings;
+    this.#number = number;
+    this.#host = host;
   }
 
   get isDrained(): boolean {
@@ -92,7 +102,7 @@ export class Supply {
   }
 
   get isIdle(): boolean {
-    return this.ready.length + this.#running.size + this.#committing.size + this.#answers.backlog === 0;
+    return this.#ready.length + this.#running.size + this.#committing.size + this.#answers.backlog === 0;
   }
 
   /** Returns the jobs whose handlers or commits are running. */
@@ -101,6 +111,8 @@ export class Supply {
   }
 
   start(): void {
+    this.#hasStarted = true;
+    if (this.#host.turns) void this.#askLimits();
     this.#transport.listeners.add(this.#listener);
     this.#advance();
   }
@@ -119,24 +131,32 @@ export class Supply {
     process.nextTick(() => {
       if (!this.#running.delete(lease)) return;
       const time = now();
-      this.onFreeSlot(lease, time);
+      this.#onFreeSlot(lease, time);
       this.#advance(time);
     });
   }
 
-  /** Frees the slot of a job, and answers. A NACK waits for `earlier`. */
-  finish(lease: JobLease, { kind, nack }: Outcome, earlier?: Promise<unknown>, time = now()): void {
-    if (this.#running.delete(lease)) this.onFreeSlot(lease, time);
+  /** Frees the slot of a job, and answers. A NACK waits for `earlier`. A suspect can await the reply. */
+  finish(lease: JobLease, outcome: Outcome, earlier?: Promise<unknown>, time = now()): Promise<void> | void {
+    if (this.#running.delete(lease)) this.#onFreeSlot(lease, time);
     this.#committing.delete(lease);
     this.#keeper.drop(lease);
-    if (kind === "done") this.#answers.ack(lease, time);
-    else if (nack) this.#answers.nack(lease, nack, earlier);
+    if (outcome.kind === "done") this.#answers.ack(lease, time);
+    const nacked = outcome.nack && this.#answers.nack(lease, outcome.nack, earlier);
+    const answered = nacked ?? (lease.row.suspect ? this.#answers.sendAcks() : undefined);
     this.#advance(time);
+    return answered;
   }
 
   stop(): void {
     this.#isStopping = true;
-    this.#interrupt();
+    this.withdraw();
+  }
+
+  /** Returns the jobs that wait for a slot, and ends the FETCH. */
+  withdraw(): void {
+    this.#giveBack();
+    void this.endFetch();
   }
 
   /** Answers the jobs that have no pending result. */
@@ -146,36 +166,24 @@ export class Supply {
 
   /** Answers all jobs now. Their handlers can no longer commit. */
   abort(): void {
-    this.returnRunningJobs();
-    for (const lease of this.#committing) lease.holder?.returnAtStop();
-    if (this.#fetch) this.#transport.abandon(this.#fetch);
+    for (const lease of this.startedJobs()) lease.holder?.returnAtStop();
     this.#alarm.clear();
     this.#transport.listeners.delete(this.#listener);
   }
 
   #advance(time = now()): void {
-    if (this.#isStopping) this.#consumer.onProgress();
-    else this.dispatch(time);
+    if (this.#isStopping) return slotChanges.ring();
+    this.#reportReady(time);
+    this.#host.advance(time);
   }
 
-  /** Starts the jobs for which slots are free, and fetches further ones. */
-  protected dispatch(time: number): void {
-    const { concurrency } = this.#consumer;
-    while (this.ready.length > 0 && this.#running.size < concurrency) {
-      if (time > this.#turnEndsAt) {
-        this.#yield();
-        break;
-      }
-      if (!this.findNext(time)) break;
-      this.#consumer.start(this.takeNext(time));
-      if (this.#running.size < concurrency) time = now();
-    }
-    this.fill(time, concurrency - this.#running.size);
+  #reportReady(time: number): void {
+    this.#host.turns?.noteReady(this.#number, this.findNext(time) ? this.#ready.length : 0);
   }
 
   /** Returns whether the first ready job may begin. Those that a slow job holds go back first. */
-  protected findNext(time: number): boolean {
-    for (let lease = this.ready.first; lease; lease = this.ready.first) {
+  findNext(time: number): boolean {
+    for (let lease = this.#ready.first; lease; lease = this.#ready.first) {
       if (!lease.isAhead) return true;
       const heldUntil = this.#prefetch.heldUntil(lease.tenant, time, this.#running);
       if (heldUntil === undefined) return true;
@@ -183,77 +191,74 @@ export class Supply {
         this.#alarm.set(heldUntil);
         return false;
       }
-      this.ready.shift();
+      this.#ready.shift();
       this.#readyBytes -= lease.row.body.length;
-      this.requeue(lease);
+      this.#requeue(lease);
     }
     return false;
   }
 
-  protected takeNext(time: number): JobLease {
-    const lease = this.ready.shift()!;
+  /** Starts the next job, unless that may not begin after all. */
+  startNext(time: number): void {
+    const { first } = this.#ready;
+    if (first?.loss !== undefined || first?.isOverdue(time)) this.#giveBack();
+    const lease = this.findNext(time) ? this.#ready.shift() : undefined;
+    this.#reportReady(time);
+    if (!lease) return;
     this.#readyBytes -= lease.row.body.length;
     lease.begunAt = time;
     this.#running.add(lease);
     this.#keeper.keep(lease);
-    return lease;
+    this.#host.running++;
+    this.#host.turns?.noteStart(this.#number, time);
+    this.#host.consumer.start(lease, this.#number);
   }
 
-  protected onFreeSlot(lease: JobLease, time: number): void {
+  #onFreeSlot(lease: JobLease, time: number): void {
     this.#prefetch.noteEnd(lease.tenant, lease.begunAt, time);
+    this.#host.running--;
+    this.#host.turns?.noteEnd(this.#number, lease.begunAt, time);
+    slotChanges.ring();
   }
 
-  protected onLimits?(info: TopicInfo): void;
-
-  /** Is called once for each FETCH, with its first job if it has got any. */
-  protected onFetchEnd?(first: Row | undefined): void;
-
-  #yield(): void {
-    if (this.#isYielding) return;
-    this.#isYielding = true;
-    setImmediate(() => {
-      this.#isYielding = false;
-      this.#turnEndsAt = now() + TURN_MS;
-      this.#onAlarm();
-    });
-  }
-
-  /** Returns whether it has sent a FETCH. By default, that waits long. */
-  protected fill(time: number, free: number, mayPrefetch = true, blockMs?: number): boolean {
-    if (this.#fetch || this.#isStopping) return false;
-    if (time < this.#fetchAt) {
-      this.#alarm.set(this.#fetchAt);
-      return false;
-    }
-    if (mayPrefetch && this.#prefetch.shouldAskLimits(time, this.#running)) void this.askLimits();
+  /** Sends a FETCH for `free` slots, if it needs one. Unless it `listens`, that does not wait for jobs. */
+  fill(time: number, free: number, listens: boolean, mayPrefetch: boolean): void {
+    if (this.#fetch || this.#isStopping || !this.#hasStarted) return;
+    if (time < this.#fetchAt) return this.#alarm.set(this.#fetchAt);
+    if (mayPrefetch && this.#prefetch.shouldAskLimits(time, this.#running)) void this.#askLimits();
     const ahead = mayPrefetch ? this.#prefetch.count(time, this.#running) : 0;
-    const count = fetchCount(free, this.ready.length, ahead);
-    if (count === 0 || this.#readyBytes >= PREFETCH_BYTES_MAX || this.#answers.backlog >= ACK_IDS_MAX)
-      return false;
+    const count = fetchCount(free, this.#ready.length, ahead);
+    if (count === 0 || this.#readyBytes >= PREFETCH_BYTES_MAX || this.#answers.backlog >= ACK_IDS_MAX) return;
     // A FETCH would deliver an overdue job again, and so make its answer stale.
-    if (this.#answers.hasOverdueAck || this.#overdueJobs().length > 0) {
-      this.#alarm.set(time + OVERDUE_PAUSE_MS);
-      return false;
-    }
+    if (this.#answers.hasOverdueAck || this.#overdueJobs().length > 0)
+      return this.#alarm.set(time + OVERDUE_PAUSE_MS);
     // The ACKs go first, or jobs that have ended would still count against their tenants.
     if (this.#prefetch.hasTenants) void this.#answers.sendAcks();
-    void this.#fetchJobs(count, free - this.ready.length, blockMs);
-    return true;
+    void this.#fetchJobs(count, free - this.#ready.length, listens ? undefined : BLOCK_IN_TURN_MS);
+    this.#host.turns?.noteRequest(this.#number, time);
   }
 
-  protected async askLimits(): Promise<void> {
-    const { topic, group = "default" } = this.#consumer.source;
+  async #askLimits(): Promise<void> {
+    const { topic, group = "default" } = this.#settings.source;
     try {
       const reply = await this.#transport.send(new Request(["QINFO", topic], "read"), LIMITS_TIMEOUT_MS);
       const info = (reply ?? {}) as TopicInfo;
       this.#prefetch.noteLimits(limitsIn(info, group), now());
-      this.onLimits?.(info);
+      this.#noteLimitsForTurns(info);
     } catch (error) {
       // A user without the right to QINFO may still fetch ahead.
       const isRefused = error instanceof RefusedError;
       this.#prefetch.noteLimits({ hasTenants: this.#prefetch.hasTenants, hasLimit: !isRefused }, now());
-      if (isRefused) this.onLimits?.({});
+      if (isRefused) this.#noteLimitsForTurns({});
     }
+  }
+
+  #noteLimitsForTurns(info: TopicInfo): void {
+    const { turns } = this.#host;
+    if (!turns) return;
+    this.#rateIntervalMs = rateIntervalIn(info);
+    const limits = limitsIn(info, this.#settings.source.group ?? "default");
+    turns.noteLimits(this.#number, { ...limits, hasRate: this.#rateIntervalMs > 0 });
   }
 
   #overdueJobs(): JobLease[] {
@@ -264,17 +269,16 @@ export class Supply {
   /** `forIdle` is negative if more jobs are ready than handlers are idle. */
   async #fetchJobs(count: number, forIdle: number, blockMs: number | undefined): Promise<void> {
     const idleBlock = BLOCK_MAX_MS - (Date.now() % MINUTE_MS);
-    const request = this.#consumer.source.fetch(
+    const request = this.#settings.source.fetch(
       this.#transport,
       count,
       blockMs ?? (count > forIdle && this.#prefetch.hasTenants ? BLOCK_AHEAD_AMONG_TENANTS_MS : idleBlock),
-      ["FULL", "WORKER", this.#name],
+      ["FULL", "ISOLATE", "WORKER", this.#host.consumer.name],
     );
     let rows: Row[] = [];
     request.undo = (reply) => {
       rows = rowsOf(reply);
       this.#admit(rows, forIdle);
-      this.#yield();
     };
     this.#fetch = request;
     try {
@@ -285,77 +289,92 @@ export class Supply {
       await request.settled;
     }
     this.#fetch = undefined;
-    this.onFetchEnd?.(rows[0]);
+    if (this.#host.turns) this.#reportReply(this.#host.turns, rows[0], now());
     this.#advance();
   }
 
+  #reportReply(turns: Turns, first: Row | undefined, time: number): void {
+    // Only a job from before an upgrade has no age.
+    turns.noteReply(this.#number, first && (first.age ?? Infinity), time);
+    if (first) this.#fetchedAt = time;
+    if (!first || time < this.#askLimitsAt) return;
+    this.#askLimitsAt = time + ASK_LIMITS_AFTER_MS;
+    void this.#askLimits();
+  }
+
   #admit(rows: Row[], forIdle: number): void {
-    const { source, lease } = this.#consumer;
+    const { source, lease } = this.#settings;
     const time = now();
     const overdue = this.#overdueJobs();
-    this.#turnEndsAt = time + TURN_MS;
     for (const [index, row] of rows.entries()) {
       if (row.tenant) this.#prefetch.noteTenant();
       // If no other worker had the job in between, its handler can go on with the new delivery.
       const previous = overdue.find(({ id, attempt }) => id === row.id && attempt + 1 === row.attempt);
       if (previous?.holder?.takeNextDelivery()) continue;
       const received = new JobLease(source, row, lease, time);
-      received.isAhead = index >= forIdle;
-      this.ready.push(received);
+      received.isAhead = index >= forIdle && !row.suspect;
+      // A suspect goes first, or it would have to wait for the jobs that came with it.
+      const later = row.suspect ? this.#ready.drain() : NO_JOBS;
+      this.#ready.push(received);
+      for (const other of later) this.#ready.push(other);
       this.#readyBytes += row.body.length;
     }
-    if (this.#isStopping) this.giveBack();
+    if (this.#isStopping || isHeld()) this.#giveBack();
     else this.#alarm.set(this.#returnAt());
   }
 
   #onFetchError(error: unknown): void {
     this.#fetchAt = now() + ERROR_PAUSE_MS;
-    if (!isTransient(error)) return this.#consumer.onError(error);
-    const topic = JSON.stringify(this.#consumer.source.topic);
+    if (!isTransient(error)) return this.#host.consumer.fail(error);
+    const topic = JSON.stringify(this.#settings.source.topic);
     this.#transport.warn(`jobs of ${topic} cannot be fetched now: ${messageOf(error)}`);
   }
 
   #returnAt(): number {
     return (
-      (this.ready.first?.waitingSince ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#consumer.lease / 3)
+      (this.#ready.first?.waitingSince ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#settings.lease / 3)
     );
   }
 
   #onAlarm(): void {
-    if (now() >= this.#returnAt()) this.endWaitForSlot();
+    if (now() >= this.#returnAt()) this.#endWaitForSlot();
     this.#alarm.set(this.#returnAt());
     this.#advance();
   }
 
-  /** After a lost connection or at the stop, no job that waits here may begin. */
-  #interrupt(): void {
-    this.giveBack();
-    if (this.#isStopping && this.#fetch) this.#transport.abandon(this.#fetch);
+  /** A requeue costs a job one interval of its rate. So the job stays for as long. */
+  #endWaitForSlot(): void {
+    const leases = this.#ready.toArray();
+    const isLate = now() >= this.#fetchedAt + this.#rateIntervalMs;
+    if (isLate || leases.some((it) => it.isAhead || it.loss !== undefined)) return this.#giveBack();
+    for (const lease of leases) {
+      lease.waitingSince = now();
+      this.#keeper.keep(lease);
+    }
   }
 
-  protected endWaitForSlot(): void {
-    this.giveBack();
-  }
-
-  protected giveBack(): void {
+  #giveBack(): void {
     this.#readyBytes = 0;
-    for (const lease of this.ready.drain()) this.requeue(lease);
+    for (const lease of this.#ready.drain()) this.#requeue(lease);
+    this.#host.turns?.noteReady(this.#number, 0);
   }
 
-  protected requeue(lease: JobLease): void {
-    this.#answers.nack(lease, { keep: true });
+  #requeue(lease: JobLease): void {
+    this.#keeper.drop(lease);
+    this.#host.turns?.noteRequeue(this.#number);
+    void this.#answers.nack(lease, { keep: true });
   }
 
   #onPush(push: RawReply): void {
-    const { topic, group = "default" } = this.#consumer.source;
+    const { topic, group = "default" } = this.#settings.source;
     if (!Array.isArray(push)) return;
     const [kind, ofTopic, ofGroup, id] = push as [Buffer, Buffer, Buffer, number];
     if (String(kind) !== "removed" || String(ofTopic) !== topic || String(ofGroup) !== group) return;
-    for (const lease of [...this.#running, ...this.#committing, ...this.ready.toArray()])
+    for (const lease of [...this.startedJobs(), ...this.#ready.toArray()])
       if (lease.id === id) this.#keeper.end(lease, REMOVED);
-    for (const lease of this.ready.drain()) {
+    for (const lease of this.#ready.drain()) {
       if (lease.id === id) this.#readyBytes -= lease.row.body.length;
-      else this.ready.push(lease);
+      else this.#ready.push(lease);
     }
     this.#advance();
   }

@@ -57,6 +57,11 @@ export function isFailure(outcome: Outcome | undefined): boolean {
   return outcome?.nack !== undefined && !outcome.nack.keep;
 }
 
+/** Returns whether the worker returns the job for a reason of its own, which says nothing about the job. */
+export function isWorkersNack(outcome: Outcome): boolean {
+  return outcome.nack?.keep === true && outcome.kind !== "postponed";
+}
+
 export function failsForGood(outcome: Outcome, isLastAttempt: boolean): boolean {
   return isFailure(outcome) && (outcome.nack?.dead || isLastAttempt);
 }
@@ -66,6 +71,6 @@ export function doubledDelay(times: number, random: number): number {
 }
 
 /** Adds up to a quarter, so that jobs that end together do not return together. */
-function withJitter(delay: number, random: number): number {
+export function withJitter(delay: number, random: number): number {
   return delay * (1 + random / 4);
 }

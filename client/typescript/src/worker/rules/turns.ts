@@ -133,10 +133,6 @@ export class Turns {
     this.#update(it);
   }
 
-  get isFull(): boolean {
-    return this.#running >= this.concurrency;
-  }
-
   noteStart(task: number, time: number): void {
     const it = this.#tasks[task]!;
     it.running++;

@@ -21,6 +21,8 @@ export interface EntryRow {
   id: number | null;
   /** 1 for a receive that has found the inbox closed, or has closed it. */
   closed?: number;
+  /** The CRC-32 of the body of a child. Older entries lack it. */
+  body_crc?: number;
 }
 
 /** The reply to QSTEPS with KNOWN. */
@@ -40,6 +42,7 @@ export interface Entry {
   readonly value: Stored | null;
   readonly topic: string | undefined;
   readonly id: number | null;
+  readonly bodyCrc?: number | undefined;
 }
 
 /** A part of a reply would keep the whole reply in memory, and a small `Buffer.from` its whole pool. */
@@ -57,7 +60,7 @@ export class Entries {
   receives: Map<string, Entry> | undefined;
   messages: Map<string, Entry> | undefined;
 
-  add({ kind, name, label, state, value, topic, id, closed }: EntryRow): void {
+  add({ kind, name, label, state, value, topic, id, closed, body_crc }: EntryRow): void {
     if (String(kind) === "step") {
       this.steps.set(String(name), copyOf(value!));
       return;
@@ -69,6 +72,7 @@ export class Entries {
       value: kept,
       topic: topic?.toString(),
       id,
+      bodyCrc: body_crc,
     };
     this.#mapOf(String(kind)).set(String(label ?? name), entry);
   }

@@ -2,19 +2,22 @@
 //
 // A call replays its stored entry, or does its work. It never answers, but can decide the outcome.
 
+import { text } from "../../arguments.js";
 import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
 import { nextTurn } from "../../io/time.js";
 import { shorten, TIMED_OUT } from "../../jobs/format.js";
+import type { Publication } from "../../messages.js";
 import type { Word } from "../../protocol/frames.js";
 import type { TaskUse } from "../../tasks/setup.js";
 import { classify, decidingError, encodeOrReject, libraryReject } from "../errors.js";
 import { NOT_AWAITED } from "../guard.js";
-import type { Spawn, Steps } from "../job.js";
+import type { Child, Steps } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { Progress } from "../progress.js";
 import { failsForGood } from "../rules/outcome.js";
 import { type Advice, type CallKind, Overlap } from "../rules/overlap.js";
 import type { Stored } from "./cache.js";
+import { childNumbers } from "./matching.js";
 import { type StepDelivery, StepStore, type StepWorker } from "./store.js";
 
 const JOINED_MAX = 1024;
@@ -34,8 +37,8 @@ function failure(name: string, reason: string, note = ""): StepFailedError {
   return new StepFailedError(`${JSON.stringify(name)} has failed: ${noted}`, reason);
 }
 
-function shellWord(text: string): string {
-  return /^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", `'"'"'`)}'`;
+function shellWord(word: string): string {
+  return /^[\w.:/-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
 }
 
 function isStoredFailure(stored: Stored): boolean {
@@ -78,7 +81,7 @@ export class StepCalls implements Steps {
     if (this.#overlap.running || this.#unjudged.length > 0) throw new UsageError(NOT_AWAITED);
   }
 
-  /** Stores the progress of a task, or holds it back during a replay. */
+  /** Stores the progress, or holds it back during a replay. */
   async report(progress: Progress, value: unknown): Promise<void> {
     const isReplaying = this.#isReplaying();
     await progress.store(value, isReplaying);
@@ -181,14 +184,40 @@ export class StepCalls implements Steps {
     }
   }
 
-  async spawn(spawns: Spawn[], use?: TaskUse): Promise<number[]> {
-    const names = spawns.map(({ name }) => name);
+  async spawn(
+    name: string,
+    given: Publication | Publication[],
+    use?: TaskUse,
+  ): Promise<Pick<Child, "name" | "id">[]> {
+    text("name", name);
+    if (Array.isArray(given) && !this.#store.isLoaded) {
+      this.#admit([]);
+      await this.#load("spawn");
+    }
+    const names = Array.isArray(given) ? this.#namesOfChildren(name, given) : [name];
+    const spawns = [given].flat().map((message, at) => ({ ...message, name: names[at]! }));
     await this.#call("spawn", names, () => this.#store.spawn(spawns, use));
-    return names.map((name) => this.#store.child(name)!.id!);
+    return names.map((name) => ({ name, id: this.#store.child(name)!.id! }));
+  }
+
+  #namesOfChildren(name: string, messages: Publication[]): string[] {
+    const children = this.#lease.row.steps
+      ? this.#store.numberedChildren(`${name} `)
+      : new Map<number, number>();
+    // These belong to another call.
+    for (const number of children.keys())
+      if (this.#overlap.isClaimed(`${name} ${number}`)) children.delete(number);
+    const numbers = childNumbers(
+      messages.map(({ words }) => words[2]!),
+      children,
+    );
+    if (numbers) return numbers.map((number) => `${name} ${number}`);
+    const fault = `the bodies of spawnMany(${JSON.stringify(name)}) differ from those of an earlier delivery`;
+    throw this.#delivery.fail(new UsageError(`${fault}; compute the list in a step`));
   }
 
   join(names: string[]): Promise<void> {
-    if (this.#worker.task) for (const name of names) (this.#joined ??= new Set()).add(name);
+    for (const name of names) (this.#joined ??= new Set()).add(name);
     return this.#call("join", names, async () => {
       const open = names.filter((name) => !this.#store.has("join", name));
       while (open.length > 0) await this.#wait(["CHILDREN", ...open.splice(0, JOINED_MAX)]);
@@ -217,14 +246,9 @@ export class StepCalls implements Steps {
   ): Promise<void> {
     const kind = call === "receive" || call === "close" ? "wait" : call;
     this.#admit(kind === "join" ? [] : names);
-    if (!this.#store.isLoaded) {
-      this.#unjudged.push(kind);
-      // A failed load decides the outcome, so it need not be repeated.
-      await (this.#loading ??= this.#store.load());
-      this.#unjudged.shift();
-      this.#delivery.checkOpen();
-    }
+    if (!this.#store.isLoaded) await this.#load(kind);
     if (names.every((name) => this.#store.has(call, name))) return;
+    if (kind === "step" || kind === "spawn") this.#checkSameKind(kind, names);
     this.#hasNewWork = true;
     const advice = this.#overlap.begin(kind);
     // A wait can be nested in a step only after the step's function has begun. Before, the two race.
@@ -240,6 +264,24 @@ export class StepCalls implements Steps {
     } finally {
       this.#overlap.end();
     }
+  }
+
+  async #load(kind: CallKind): Promise<void> {
+    this.#unjudged.push(kind);
+    // A failed load decides the outcome, so it need not be repeated.
+    await (this.#loading ??= this.#store.load());
+    this.#unjudged.shift();
+    this.#delivery.checkOpen();
+  }
+
+  /** A deploy may turn a step into a child, or back. The work of a job in progress would then be repeated. */
+  #checkSameKind(kind: "step" | "spawn", names: string[]): void {
+    const other = kind === "step" ? "spawn" : "step";
+    const name = names.find((name) => this.#store.has(other, name) && !this.#store.has(kind, name));
+    if (name === undefined) return;
+    const change = kind === "step" ? "a child, but is now a step" : "a step, but is now a child";
+    const advice = "keep the earlier call for the jobs in progress, or rename it to do the work again";
+    throw this.#delivery.fail(new UsageError(`${JSON.stringify(name)} was stored as ${change}; ${advice}`));
   }
 
   #admit(names: string[]): void {
@@ -291,6 +333,7 @@ export class StepCalls implements Steps {
         // From here on, a write to job.transaction is one of the job again.
         const own = job.transaction.take();
         hasReturned = true;
+        if (own) this.#delivery.checkLocksOf(own);
         if (own || this.#delivery.locks?.holdsAny) await this.#store.commit(name, stored, own);
         else await this.#store.store(name, stored);
       });
@@ -298,6 +341,7 @@ export class StepCalls implements Steps {
       if (!hasReturned) job.transaction.take();
       const verifying = this.#delivery.locks?.verify(decidingError(error));
       if (verifying) await verifying;
+      if (job.isLastAttempt && !this.#delivery.isOver) await this.#delivery.awaitStopSignal(error);
       throw this.#delivery.isOver ? error : this.#onStepError(name, error);
     } finally {
       this.#begunStep = undefined;
@@ -310,7 +354,9 @@ export class StepCalls implements Steps {
   #onStepError(name: string, error: unknown): unknown {
     const { job, locks } = this.#delivery;
     const outcome = classify(this.#lease, error, locks);
-    if (!failsForGood(outcome, job.isLastAttempt)) return this.#delivery.decide(outcome);
+    // During a stop, an unexpected error is no failure, so it must begin no undo.
+    const isExcused = outcome.kind === "failed" && this.#worker.stopSignal.aborted;
+    if (isExcused || !failsForGood(outcome, job.isLastAttempt)) return this.#delivery.decide(outcome);
     // The handler can catch this failure and still succeed, so it does not decide the outcome.
     const step = `the step ${JSON.stringify(name)} of ${this.#lease.label}`;
     this.#worker.transport.warn(`${step} has failed permanently`, error);
@@ -335,7 +381,7 @@ export class StepCalls implements Steps {
     try {
       return this.#worker.values.decodeCopy(name, stored);
     } catch (error) {
-      throw this.#worker.task ? this.#delivery.fail(error) : error;
+      throw this.#delivery.fail(error);
     }
   }
 

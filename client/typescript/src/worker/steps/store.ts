@@ -18,6 +18,7 @@ import {
   TooLargeError,
   UnavailableError,
 } from "../../errors.js";
+import { idempotencyKey } from "../../idempotency-key.js";
 import { keyOf } from "../../jobs/format.js";
 import { receipt } from "../../messages.js";
 import type { RawReply, Word } from "../../protocol/frames.js";
@@ -26,10 +27,11 @@ import type { TaskUse } from "../../tasks/setup.js";
 import { execReplies, Transaction } from "../../transaction.js";
 import type { WorkerContext } from "../context.js";
 import { rejectionForShards, deferred, outcomeFor, libraryReject, Suspended } from "../errors.js";
+import { withIdentities, withIdentity } from "../follow-ups.js";
 import type { Job, Spawn } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { JobLocks } from "../locks.js";
-import { warnOfDroppedMessages } from "../mistakes.js";
+import { unsentMessage } from "../mistakes.js";
 import type { Progress } from "../progress.js";
 import type { Outcome } from "../rules/outcome.js";
 import type { CallKind } from "../rules/overlap.js";
@@ -47,7 +49,7 @@ const STORED_BEFORE = 2;
 // A stale delivery still gets a NACK, because its handler may have taken over the next one meanwhile.
 const STALE = "this delivery has ended";
 
-export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "mistakes" | "task">;
+export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "task">;
 
 /** Says whether a reply has ended the delivery. */
 export type EndOf = (reply: RawReply) => Outcome | undefined;
@@ -60,6 +62,8 @@ export interface StepDelivery {
   readonly progress: Progress | undefined;
   readonly isOver: boolean;
   checkOpen(): void;
+  checkLocksOf(transaction: Transaction): void;
+  awaitStopSignal(error: unknown): Promise<unknown>;
   decide(outcome: Outcome): unknown;
   fail(error: unknown): unknown;
   suspend(why: string): unknown;
@@ -96,6 +100,7 @@ export class StepStore {
   readonly #own = new Entries();
   /** The entries in the worker's cache. A later delivery may add to them. */
   #known: KnownEntries | undefined;
+  #identity: string | undefined;
 
   constructor(lease: JobLease, worker: StepWorker, delivery: StepDelivery) {
     this.#lease = lease;
@@ -131,6 +136,18 @@ export class StepStore {
     return this.#own.children.get(name) ?? this.#known?.children.get(name);
   }
 
+  /** Returns the CRC of each child whose name is `prefix` and a number. */
+  numberedChildren(prefix: string): Map<number, number | undefined> {
+    const found = new Map<number, number | undefined>();
+    for (const children of [this.#known?.children ?? [], this.#own.children]) {
+      for (const [name, { bodyCrc }] of children) {
+        const digits = name.startsWith(prefix) ? name.slice(prefix.length) : "";
+        if (/^(0|[1-9]\d{0,8})$/.test(digits)) found.set(Number(digits), bodyCrc);
+      }
+    }
+    return found;
+  }
+
   /** Returns whether a call finds its value stored. The value of a child can also be stored as a step. */
   has(kind: CallKind | "receive" | "close", name: string): boolean {
     if (kind === "step") return this.step(name) !== undefined;
@@ -161,9 +178,9 @@ export class StepStore {
     try {
       await this.#worker.hooks.around(transaction.publications, async (rewrite) => {
         const last = [["QSTEP", ...this.#deliveryWords(), name, stored], ...ofLocks];
-        const request = (): Request => transaction.request("repeat", last, rewrite, true);
-        const replies = execReplies(await this.#delivery.write(request), true);
-        warnOfDroppedMessages(this.#worker.transport, this.#lease, transaction, replies);
+        const request = (): Request =>
+          transaction.request("repeat", last, withIdentities(this.#lease, name, rewrite), true);
+        execReplies(await this.#delivery.write(request), true);
       });
       locks?.onCommit(ofLocks.length);
     } catch (error) {
@@ -199,7 +216,8 @@ export class StepStore {
     const endOf: EndOf = (reply) => {
       if (reply === DELIVERY_ENDED) return outcomeFor("returned", this.#lease, new Suspended(STALE));
       if (reply !== null) return undefined;
-      this.#worker.mistakes.checkUnsent(this.#lease, this.#delivery.transaction, awaited[1]!);
+      const warning = unsentMessage(this.#lease, this.#delivery.transaction, awaited[1]!);
+      if (warning) this.#worker.values.warnOnce(`unsent in ${this.#lease.topic}`, warning);
       return { kind: "waiting", error: new Suspended(`the job waits for ${JSON.stringify(awaited[1])}`) };
     };
     this.#note(await this.#send(["QWAIT", ...this.#deliveryWords(), ...awaited], endOf));
@@ -234,10 +252,16 @@ export class StepStore {
   }
 
   async #publish({ name, words, headers }: Spawn): Promise<void> {
+    const identity = idempotencyKey(["child", (this.#identity ??= this.#lease.identity), name]);
     const reply = await this.#worker.hooks
       .around([{ words, headers }], (rewrite) =>
         this.#delivery.write(() =>
-          repeatable([...(rewrite?.(words) ?? words), "PARENT", ...this.#deliveryWords(), name]),
+          repeatable([
+            ...withIdentity(rewrite?.(words) ?? words, identity),
+            "PARENT",
+            ...this.#deliveryWords(),
+            name,
+          ]),
         ),
       )
       .catch((error) => this.#throwRefusal(error));

@@ -1,75 +1,32 @@
-// The public worker: its options, its schedules, its start and its stop.
+// The public worker: an app with one handler.
 
-import { checkFunction, count, duration, flag, optionsCheck, positiveMillis, text } from "../arguments.js";
+import { duration, optionsCheck, text } from "../arguments.js";
 import type { Core } from "../core.js";
 import { UsageError } from "../errors.js";
-import { Source } from "../messages.js";
-import type { ScheduleOptions, Value, WorkerOptions } from "../options.js";
+import type { ScheduleOptions, Value } from "../options.js";
 import { Ticker } from "../schedules.js";
-import type { Settings, TaskSettings } from "./context.js";
-import type { Job } from "./job.js";
-import { WorkerRun } from "./run.js";
+import type { Settings } from "../worker/context.js";
+import { AppRun, GRACE_MS } from "./run.js";
+import { checkSchedule } from "./settings.js";
 
-const checkWorker = optionsCheck<WorkerOptions>(
-  "concurrency",
-  "grace",
-  "timeLimit",
-  "group",
-  "lease",
-  "detached",
-  "json",
-  "resultsInHistory",
-);
-/** @internal */
-export const checkSchedule = optionsCheck<ScheduleOptions<unknown>>(
-  "every",
-  "cron",
-  "timezone",
-  "body",
-  "overlap",
-);
 const checkRun = optionsCheck<{ signal?: unknown }>("signal");
 const checkStop = optionsCheck<{ grace?: unknown }>("grace");
-
-/** Does the work of a job. The worker awaits what it returns: the result of a submitted job. */
-export type Handler<Body = unknown> = (job: Job<Body>) => unknown;
-
-/** @internal */
-export function settingsOf(
-  topic: string,
-  handler: Handler,
-  options: WorkerOptions,
-  ofTask?: TaskSettings,
-): Settings {
-  checkFunction("the handler", handler);
-  checkWorker(options);
-  const lease = positiveMillis("lease", options.lease ?? 30_000);
-  const { timeLimit = Infinity } = options;
-  return {
-    handler,
-    lease,
-    isJson: Boolean(options.json),
-    resultsInHistory: flag("resultsInHistory", options.resultsInHistory),
-    grace: duration("grace", options.grace ?? 30_000),
-    timeLimit: timeLimit === Infinity ? timeLimit : positiveMillis("timeLimit", timeLimit),
-    source: new Source(topic, { ...options, lease }),
-    concurrency: count("concurrency", options.concurrency ?? 1),
-    ...ofTask,
-  };
-}
 
 /** Runs a handler for each job of a topic. `Client.worker` creates it, and `run` starts it. */
 export class Worker<Body = Value> {
   readonly #core: Core;
   readonly #settings: Settings;
   readonly #tickers = new Map<string, Ticker>();
-  readonly #run: WorkerRun;
+  readonly #grace: number;
+  readonly #runs = new Set<AppRun>();
+  #hasRun = false;
+  #isStopped = false;
 
   /** @internal */
-  constructor(core: Core, settings: Settings) {
+  constructor(core: Core, settings: Settings, grace: number | undefined) {
     this.#core = core;
     this.#settings = settings;
-    this.#run = new WorkerRun(core, this.#settings);
+    this.#grace = duration("grace", grace ?? GRACE_MS);
   }
 
   /**
@@ -84,11 +41,11 @@ export class Worker<Body = Value> {
    */
   schedule(name: string, options: ScheduleOptions<Body>): this {
     checkSchedule(options);
-    if (this.#run.ended) throw new UsageError("add schedules before the worker runs");
+    if (this.#hasRun) throw new UsageError("add schedules before the worker runs");
     if (this.#tickers.has(text("name", name))) {
       throw new UsageError(`the worker has the schedule ${JSON.stringify(name)} already`);
     }
-    this.#tickers.set(name, new Ticker(this.#core, this.#run.stopSignal, this.#settings, name, options));
+    this.#tickers.set(name, new Ticker(this.#core, this.#settings, name, options));
     return this;
   }
 
@@ -101,8 +58,9 @@ export class Worker<Body = Value> {
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
-    if (this.#run.ended) throw new UsageError("the worker was already started; create a new one");
-    await this.#run.untilStopped([...this.#tickers.values()], this.#settings.lease, options.signal);
+    if (this.#hasRun) throw new UsageError("the worker was already started; create a new one");
+    this.#hasRun = true;
+    await this.#untilStopped(false, options.signal);
   }
 
   /**
@@ -113,8 +71,7 @@ export class Worker<Body = Value> {
    */
   async runUntilEmpty(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
-    const run = new WorkerRun(this.#core, this.#settings);
-    await Promise.all([run.untilStopped([], 0, options.signal), run.stopWhenEmpty(this.#run.stopSignal)]);
+    await this.#untilStopped(true, options.signal);
   }
 
   /**
@@ -126,11 +83,24 @@ export class Worker<Body = Value> {
    */
   async stop(options: { grace?: number | undefined } = {}): Promise<void> {
     checkStop(options);
-    await this.#run.stop(duration("grace", options.grace ?? this.#settings.grace));
+    const grace = duration("grace", options.grace ?? this.#grace);
+    this.#isStopped = true;
+    await Promise.all(Array.from(this.#runs, (run) => run.stop(grace)));
   }
 
   /** Calls `stop`, at the end of the block of `await using`. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
+  }
+
+  async #untilStopped(untilEmpty: boolean, signal: AbortSignal | undefined): Promise<void> {
+    const plan = { core: this.#core, settings: this.#settings, tickers: [...this.#tickers.values()] };
+    const run = new AppRun([plan], {
+      concurrency: plan.settings.concurrency,
+      grace: this.#grace,
+      untilEmpty,
+    });
+    this.#runs.add(run);
+    await run.untilStopped(this.#isStopped ? AbortSignal.abort() : signal, () => this.#runs.delete(run));
   }
 }
