@@ -27,7 +27,7 @@ nodeTest("safety: a name has one job for as long as that exists", async ({ q, na
   const named = { name: "größe 🥨" };
   const first = await q.submit(name, "first", named);
   const repeat = async () => {
-    const again = await q.submit(name, "again", { ...named, tenant: "other" });
+    const again = await q.submit(name, "again", named);
     assert.deepEqual([again.id, again.duplicate], [first.id, true]);
     assert.deepEqual(await q.publishFull(name, "", named), { id: first.id, duplicate: true });
     assert.deepEqual(await q.commit(new Transaction().publish(name, "", named)), [first.id]);

@@ -148,7 +148,7 @@ nodeTest("spawnMany completes what single spawns have begun", async ({ q, name }
   const handler = async (job) => {
     if (job.data !== "parent") return [job.data, job.tenant, job.headers.a];
     if (job.attempt === 1) {
-      await job.spawn("n 1", name, "single", { json: true, headers: { a: "0" } });
+      await job.spawn("n 1", name, 1, { json: true, headers: { a: "0" } });
       throw new Postpone(0);
     }
     assert.deepEqual(await job.spawnMany("none", name, []), []);
@@ -164,7 +164,7 @@ nodeTest("spawnMany completes what single spawns have begun", async ({ q, name }
   const results = await (await q.submit(name, "parent", { json: true, tenant: "acme" })).result();
   assert.deepEqual(results, [
     [[0], "acme", "b"],
-    ["single", "acme", "0"],
+    [1, "acme", "0"],
     [null, "acme", "b"],
   ]);
   assert.match([...seen].join(), /^n 0=\d+,n 1=\d+,n 2=\d+$/);

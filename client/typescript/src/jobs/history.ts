@@ -24,7 +24,7 @@ export interface JobEvent {
   group: string;
   /** The number of its latest delivery, or 0 if it had none. */
   attempt: number;
-  /** The worker that had the job, as `host:pid`. */
+  /** The worker that had the job, as `host:pid`. Further runs on one client add `#2` and so on. */
   worker: string | null;
   /** Why it has failed. The first line is a summary. */
   reason: string | null;
