@@ -3,12 +3,16 @@ package quorate
 import (
 	"cmp"
 	"context"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// App runs the handlers of many tasks in one process, with one limit and one stop. It needs no
+const defaultGrace = 20 * time.Second
+
+// App runs the handlers of tasks and plain topics in one process, with one limit and one stop. It needs no
 // connection until it runs, so any package can add to it. Goroutines may share it.
 type App struct {
 	mu       sync.Mutex // Guards the registry, and the start of a run.
@@ -20,7 +24,7 @@ type App struct {
 func NewApp() *App { return new(App) }
 
 // NewAppWith is like [NewApp], with defaults for the zero fields in the options of each handler. They cannot
-// have a Concurrency; see [RunOptions.Concurrency].
+// have a Group or a Concurrency; see [RunOptions.Concurrency].
 func NewAppWith(defaults *HandlerOptions) *App {
 	return &App{registry: registry{defaults: orZero(defaults)}}
 }
@@ -32,36 +36,38 @@ func (a *App) Topics() []string {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var topics []string
-	for _, h := range a.registry.handlers {
-		topics = append(topics, h.topic)
-	}
-	return topics
+	return slices.Clone(a.registry.tasks)
 }
 
-// HandlerOptions are the options of one task in an [App].
+// HandlerOptions are the options of one handler in an [App].
 type HandlerOptions struct {
-	// Concurrency limits this task within [RunOptions.Concurrency]. By default, it may use all slots.
+	// Concurrency limits this handler within [RunOptions.Concurrency]. By default, it may use all slots.
 	Concurrency int
-	// TimeLimit fails a longer job, ends its context and frees its slot. The wait for a slot does not
-	// count. By default there is none.
+	// TimeLimit fails a longer job, ends its context and frees its slot. The wait for a slot or a lock does not
+	// count. By default there is none. Beyond 32 handlers that still run after their limit, each takes a slot again.
 	TimeLimit time.Duration
-	// Lease is like [WorkOptions.Lease]. The default is 30 s.
+	// Lease is how long a job stays with a worker that is frozen or cut off. The worker renews it.
+	// It must outlast the download of the jobs that are fetched together. The default is 30 s.
 	Lease time.Duration
-	// Detached is like [WorkOptions.Detached].
+	// Detached lets jobs go on when the client changes to another node. In return, the jobs of a
+	// dead worker wait for the end of their lease, and each counts as a failure.
 	Detached bool
-	// LockWait is how long a job keeps its slot in [Delivery.Lock], unless the context of that call has a
-	// deadline. Then the job runs again later, from the start of its handler and without a failure. By
-	// default there is no limit.
+	// LockWait is how long a job waits in [Delivery.Lock] while the lock stays with one holder, unless the context
+	// of that call has a deadline. Then the job runs again later, from the start of its handler and without a
+	// failure. By default there is no limit.
 	LockWait time.Duration
+	// Group is a consumer group of a plain topic that GROUPADD has added. Each group gets every job.
+	Group string
+	// ResultsInHistory also puts the result of each job of a plain topic into its event, if the topic has a history.
+	// There it takes no memory, and [Handle.Result] finds it after its ResultTTL. An event holds up to 64 KiB.
+	ResultsInHistory bool
 }
 
 // RunOptions are the options of [App.Run] and [App.RunUntilEmpty].
 type RunOptions struct {
-	// Concurrency is how many handlers run at a time, of all tasks together. The default is 1.
+	// Concurrency is how many jobs run at a time, of all handlers together. The default is 1.
 	Concurrency int
-	// Only has the topics of the tasks to run, with their schedules; see [TaskDefinition.Topic]. With nil,
-	// all tasks run.
+	// Only has the topics to run, with their schedules; see [TaskDefinition.Topic]. With nil, all run.
 	Only []string
 	// Grace is how long running jobs may go on when the app stops. The default is 20 s, and a negative
 	// time means none. Their answers then get up to 3 s more.
@@ -73,40 +79,47 @@ type RunOptions struct {
 	IgnoreJobErrors bool
 }
 
-// AddHandler gives a task its handler, which [Topic.Work] and [Task.Work] describe. A task has one handler.
+// AddHandler gives a task its handler. A task has one handler.
 //
-// It returns [ErrInvalid] if the app runs. [App.Run] reports each other mistake, so a program that adds
+// If the handler returns no error, the job commits with [Delivery.Tx] and its result. A result that cannot be
+// encoded, or has more than about 8 MiB, makes the job a dead letter at once. An error or a panic is a failure,
+// and its text is stored as the reason; so is a body that is no T. Once the app stops, such a job is returned
+// without a failure. [Postpone], [RetryAfter] and [Reject] choose other outcomes.
+//
+// If a topic, the memory or a disk is full, the worker repeats the commit for up to a lease. Then
+// the job runs again after a growing delay, without a failure.
+//
+// The handler's context has the values of the run's context. It ends with the cause [ErrJobLost] if the job
+// can no longer commit: it was removed, or its lease, connection, lock, time limit or grace has ended.
+//
+// AddHandler returns [ErrInvalid] if the app runs. [App.Run] reports each other mistake, so a program that adds
 // its handlers first need not check this error.
 func AddHandler[T, R any](
 	app *App, task TaskDefinition[T, R], handler func(context.Context, *Job[T]) (R, error), options *HandlerOptions,
 ) error {
-	o := orZero(options)
-	newWorker := func(client *Client, concurrency int, schedules []Schedule) (*workerContext, error) {
-		defaults := app.registry.defaults
-		lockWait := cmp.Or(o.LockWait, defaults.LockWait)
-		if lockWait != 0 && lockWait < time.Millisecond {
-			return nil, invalid("LockWait is %v; give a time such as 2*time.Second", lockWait)
-		}
-		w, err := task.On(client).newWorker(handler, WorkOptions{
-			Concurrency: cmp.Or(o.Concurrency, concurrency),
-			TimeLimit:   cmp.Or(o.TimeLimit, defaults.TimeLimit),
-			Lease:       cmp.Or(o.Lease, defaults.Lease),
-			Detached:    o.Detached || defaults.Detached,
-			Schedules:   schedules,
-		})
-		if err != nil {
-			return nil, err
-		}
-		w.lockWait = lockWait
-		return w, nil
-	}
-	return app.add(task.topic, func(r *registry) { r.handlers = append(r.handlers, taskHandler{task.topic, newWorker}) })
+	return app.add(task.topic, func(r *registry) {
+		r.handlers = append(r.handlers, newHandler(task.topic, task.On, handler, orZero(options)))
+		r.tasks = append(r.tasks, task.topic)
+	})
+}
+
+// AddTopicHandler is like [AddHandler], for a plain topic or a dead-letter queue. A topic has one handler for
+// each [HandlerOptions.Group]. Bodies and results are encoded as by [NewTask], and a body that is no JSON
+// makes its job a dead letter at once. A handler without a result can return any(nil).
+func AddTopicHandler[T, R any](app *App, topic string, handler func(context.Context, *Job[T]) (R, error), options *HandlerOptions) error {
+	on := func(client *Client) *Task[T, R] { return NewTask[T, R](client, topic) }
+	return app.add(topic, func(r *registry) { r.handlers = append(r.handlers, newHandler(topic, on, handler, orZero(options))) })
 }
 
 // AddSchedule submits a job at regular times, once in the whole cluster, while any app runs this task.
 // [Delivery.ScheduledAt] has the planned time. Errors are reported as for [AddHandler].
 func AddSchedule[T, R any](app *App, task TaskDefinition[T, R], schedule Schedule) error {
-	return app.add(task.topic, func(r *registry) { r.addSchedule(task.topic, schedule) })
+	return AddTopicSchedule(app, task.topic, schedule)
+}
+
+// AddTopicSchedule is like [AddSchedule], for a topic of [AddTopicHandler].
+func AddTopicSchedule(app *App, topic string, schedule Schedule) error {
+	return app.add(topic, func(r *registry) { r.addSchedule(topic, schedule) })
 }
 
 var errNilApp = invalid("the app is nil; use quorate.NewApp()")
@@ -118,7 +131,7 @@ func (a *App) add(topic string, change func(*registry)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if run := a.run.Load(); run != nil {
-		err := invalid("add the handler and schedules of the task %q before the app runs", topic)
+		err := invalid("add the handler and schedules of the topic %q before the app runs", topic)
 		run.client.log().Error("quorate: cannot add to an app", "error", err) // Most callers do not check the error.
 		return err
 	}
@@ -135,6 +148,8 @@ func (a *App) add(topic string, change func(*registry)) error {
 //
 // A slot does not wait for the commit of a job that has only a result. So a crash can repeat up to 256
 // handlers that had returned. A job with a transaction, a lock or an earlier failure keeps its slot.
+//
+// A job that was in several crashes runs alone in its process, so that only their cause becomes a dead letter.
 func (a *App) Run(ctx context.Context, client *Client, options *RunOptions) error {
 	return a.withRun(ctx, client, orZero(options), (*appRun).untilStopped)
 }
@@ -174,8 +189,8 @@ func (a *App) newRun(ctx context.Context, client *Client, o RunOptions) (*appRun
 	case o.Concurrency < 0:
 		return nil, invalid("Concurrency is negative")
 	}
-	o.Concurrency = cmp.Or(o.Concurrency, 1)
-	o.Grace = cmp.Or(o.Grace, taskGrace)
+	o.Concurrency = min(cmp.Or(o.Concurrency, 1), math.MaxInt32/2) // Lent slots are added to it.
+	o.Grace = cmp.Or(o.Grace, defaultGrace)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.run.Load() != nil {

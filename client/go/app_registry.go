@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -8,14 +9,9 @@ import (
 // A registry has the handlers and schedules of an app. They need no connection until they become workers.
 type registry struct {
 	defaults  HandlerOptions
-	handlers  []taskHandler
+	handlers  []appHandler
+	tasks     []string              // The topics of the handlers of tasks.
 	schedules map[string][]Schedule // By topic.
-}
-
-// A taskHandler is a handler and its task without their type parameters.
-type taskHandler struct {
-	topic     string
-	newWorker func(client *Client, concurrency int, schedules []Schedule) (*workerContext, error)
 }
 
 func (r *registry) addSchedule(topic string, schedule Schedule) {
@@ -25,20 +21,25 @@ func (r *registry) addSchedule(topic string, schedule Schedule) {
 	r.schedules[topic] = append(r.schedules[topic], schedule)
 }
 
-// workers checks all tasks, also those that Only leaves out.
+// workers checks all handlers, also those that Only leaves out.
 func (r *registry) workers(client *Client, o RunOptions) (selected []*workerContext, _ error) {
-	if r.defaults.Concurrency != 0 {
-		return nil, invalid("the defaults of handlers cannot have a Concurrency; use that of RunOptions")
+	if r.defaults.Concurrency != 0 || r.defaults.Group != "" {
+		return nil, invalid("the defaults of handlers cannot have a Concurrency or Group; use RunOptions, or the options of a handler")
 	}
-	hasHandler := map[string]bool{}
+	hasHandler, isServed := map[string]bool{}, map[source]bool{}
 	for _, h := range r.handlers {
-		if hasHandler[h.topic] {
-			return nil, invalid("the task %q has two handlers; remove one", h.topic)
+		from := source{h.topic, cmp.Or(h.options.Group, "default")}
+		if isServed[from] {
+			return nil, invalid("the topic %q has two handlers for the group %q; remove one", h.topic, from.group)
 		}
-		hasHandler[h.topic] = true
-		w, err := h.newWorker(client, o.Concurrency, r.schedules[h.topic])
+		var schedules []Schedule
+		if !hasHandler[h.topic] {
+			schedules = r.schedules[h.topic]
+		}
+		hasHandler[h.topic], isServed[from] = true, true
+		w, err := h.newWorker(client, h.options.withDefaults(r.defaults, o.Concurrency), schedules)
 		if err != nil {
-			return nil, inTask(h.topic, err)
+			return nil, inTopic(h.topic, err)
 		}
 		if o.Only == nil || slices.Contains(o.Only, h.topic) {
 			selected = append(selected, w)
@@ -46,12 +47,12 @@ func (r *registry) workers(client *Client, o RunOptions) (selected []*workerCont
 	}
 	for topic := range r.schedules {
 		if !hasHandler[topic] {
-			return nil, invalid("the task %q has a schedule but no handler; call AddHandler for it", topic)
+			return nil, invalid("the topic %q has a schedule but no handler; add one", topic)
 		}
 	}
 	for _, topic := range o.Only {
 		if !hasHandler[topic] {
-			return nil, invalid("the Only option lists the task %q, but the app has no handler for it", topic)
+			return nil, invalid("the Only option lists the topic %q, but the app has no handler for it", topic)
 		}
 	}
 	if len(r.handlers) == 0 {
@@ -63,10 +64,10 @@ func (r *registry) workers(client *Client, o RunOptions) (selected []*workerCont
 	return selected, nil
 }
 
-// inTask names the task of an error. The name comes first, because some texts end with a command to copy.
-func inTask(topic string, err error) error {
+// inTopic names the topic of an error. The name comes first, because some texts end with a command to copy.
+func inTopic(topic string, err error) error {
 	if err == nil || err == ErrClosed {
 		return err
 	}
-	return fmt.Errorf("the task %q: %w", topic, err)
+	return fmt.Errorf("the topic %q: %w", topic, err)
 }

@@ -1,15 +1,10 @@
 package quorate
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
 // An appRun is an app during one call of Run: the set-up of its topics, its schedules, and its stop.
@@ -37,10 +32,6 @@ func newAppRun(ctx context.Context, client *Client, workers []*workerContext, o 
 		w.pending = pending
 	}
 	r.slots = newSharedSlots(r.ctx, workers, o.Concurrency, r.stop)
-	locks := &appLocks{slots: r.slots}
-	for _, w := range workers {
-		w.appLocks = locks
-	}
 	return r
 }
 
@@ -63,34 +54,10 @@ func (r *appRun) untilStopped() error {
 		for _, w := range r.workers {
 			w.committer.room.Lease = w.Lease
 			for _, ticker := range w.tickers {
-				r.requests.start(func() { r.stop(inTask(w.topic, ticker.run(r.ctx, &r.requests))) })
+				r.requests.start(func() { r.stop(inTopic(w.topic, ticker.run(r.ctx, &r.requests))) })
 			}
 		}
 	})
-}
-
-func (r *appRun) untilEmpty() error {
-	if err := r.setUp(func(w *workerContext) error { return w.task.ensure(r.ctx) }); err != nil {
-		return err
-	}
-	var failed jobErrors
-	if !r.IgnoreJobErrors {
-		for _, w := range r.workers {
-			w.onOutcome = failed.note
-		}
-	}
-	waited := make(chan error, 1)
-	err := r.work(func() {
-		r.requests.start(func() {
-			err := r.waitUntilEmpty()
-			r.stop(err)
-			waited <- err
-		})
-	})
-	if err != nil {
-		return err
-	}
-	return cmp.Or(<-waited, failed.first())
 }
 
 // work returns after the stop, when all jobs are answered.
@@ -100,13 +67,15 @@ func (r *appRun) work(startHelpers func()) error {
 	isStarted := r.client.work.start(func() {
 		startHelpers()
 		stopListening := r.slots.start()
-		r.requests.start(r.keepPresence)
+		working, endWork := context.WithCancel(r.client.open)
+		r.requests.start(func() { r.keepPresence(working) })
 		if !await(r.client.open, r.ctx.Done()) {
 			r.stop(ErrClosed)
 		}
 		grace, cancel := context.WithTimeout(r.client.open, r.Grace)
 		defer cancel()
 		r.slots.drain(grace)
+		endWork()
 		close(drained)
 		<-r.requests.finish()
 		stopListening()
@@ -123,20 +92,23 @@ func (r *appRun) work(startHelpers func()) error {
 	return orZero(r.failure.Load())
 }
 
-func (r *appRun) keepPresence() {
+func (r *appRun) keepPresence(working context.Context) {
 	sources := make([]source, len(r.workers))
 	for at, w := range r.workers {
 		sources[at] = w.source
 	}
-	r.client.keepPresence(r.ctx, sources, r.Concurrency)
+	r.client.keepPresence(r.ctx, working, sources, r.Concurrency)
 }
 
 func (r *appRun) setUp(setUpTopic func(*workerContext) error) error {
 	for _, w := range r.workers {
+		if w.task == nil {
+			continue
+		}
 		if err := setUpTopic(w); lacksRoom(err) {
 			w.task.warnNotSetUp(r.ctx, err) // A deploy must go on, because its workers may drain the node.
 		} else if err != nil {
-			return inTask(w.topic, err)
+			return inTopic(w.topic, err)
 		}
 	}
 	r.setUpFault.Store(nil)
@@ -156,60 +128,4 @@ func (r *appRun) setUpWithRetries(w *workerContext) error {
 		}
 		sleep(r.ctx, time.Second)
 	}
-}
-
-func (r *appRun) waitUntilEmpty() error {
-	for {
-		if isEmpty, err := r.isEmpty(); isEmpty || err != nil {
-			return err
-		}
-		if !sleep(r.ctx, askEmptyEvery) {
-			return contextError(r.ctx)
-		}
-	}
-}
-
-func (r *appRun) isEmpty() (bool, error) {
-	before := r.slots.activity()
-	if !before.isIdle {
-		return false, nil
-	}
-	for _, w := range r.workers {
-		if hasWork, err := w.hasWork(r.ctx); hasWork || err != nil {
-			return false, inTask(w.topic, err)
-		}
-	}
-	// A job that runs during the pass may add work to a task that was checked before.
-	return r.slots.activity() == before, nil
-}
-
-// jobErrors has the jobs whose latest delivery has ended with an error, the oldest first.
-type jobErrors struct {
-	mu     sync.Mutex
-	failed []jobError
-}
-
-type jobError struct {
-	job jobRef
-	err error
-}
-
-func (e *jobErrors) note(d *Delivery, o rules.Outcome) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	job := jobRef{d.lease.topic, d.lease.row.Int("first_id")}
-	e.failed = slices.DeleteFunc(e.failed, func(earlier jobError) bool { return earlier.job == job })
-	if d.isError(o) {
-		e.failed = append(e.failed, jobError{job, o.Err})
-	}
-}
-
-func (e *jobErrors) first() error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if len(e.failed) == 0 {
-		return nil
-	}
-	first := e.failed[0]
-	return fmt.Errorf("quorate: the job %d of the task %q has failed: %w", first.job.id, first.job.topic, first.err)
 }

@@ -68,10 +68,10 @@ func TestAnAppRefusesBadInputAtItsStart(t *testing.T) {
 	}
 	app := appOf(repeatX, mails)
 	for text, options := range map[string]quorate.RunOptions{
-		`the task "orders"`: {Only: []string{"orders"}},
-		"option is empty":   {Only: []string{}},
-		"is negative":       {Concurrency: -1},
-		`such as ":8080"`:   {HealthAddress: "8080"},
+		`the topic "orders"`: {Only: []string{"orders"}},
+		"option is empty":    {Only: []string{}},
+		"is negative":        {Concurrency: -1},
+		`such as ":8080"`:    {HealthAddress: "8080"},
 	} {
 		is(t, app.Run(within(t, patience), q, &options), quorate.ErrInvalid, text)
 	}

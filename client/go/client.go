@@ -2,7 +2,7 @@
 //
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
 // It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
-// and a [Task] also has their results. An [App] runs the handlers of many tasks. The cluster must run
+// and a [Task] also has their results. An [App] runs the handlers of tasks and topics. The cluster must run
 // Quorate 0.9.0 or later.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
@@ -43,12 +43,8 @@ type Options struct {
 	Hooks []Hook
 	// Strict asks that a job commit nothing if one of its commands fails. That also holds without it.
 	Strict bool
-	// ExactValues refuses a body, result, progress, signal or value of a step that would not come back
-	// equal from its JSON, such as a struct with data in an unexported field, or a string that is no
-	// UTF-8. The caller gets [ErrInvalid]; a step or a result makes its job a dead letter. By default,
-	// such a value is stored, and the client logs one warning for each kind of loss.
-	//
-	// In an `any`, each integer from 2^53 on is then an [encoding/json.Number], and a float stays a float64.
+	// ExactValues asks that a value be refused if it would not come back equal from its JSON. That also holds
+	// without it; see [Topic].
 	ExactValues bool
 }
 
@@ -66,15 +62,15 @@ type Client struct {
 	handlers              group // Code of the program, which may never end.
 	io                    group
 
-	pool           pool
-	leaderWatch    leaderWatch
-	brake          brake // For waiting requests. The places of a link limit the others.
-	sessions       sessions
-	locks          lockTable
-	removals       removals
-	warnedOfValues sync.Map // The keys are a use and a fault.
-	setups         sync.Map // From the declaration of a task to its *topicSetup.
-	runNames       sync.Map // The keys are the names of the running workers and apps in QSERVE.
+	pool          pool
+	leaderWatch   leaderWatch
+	brake         brake // For waiting requests. The places of a link limit the others.
+	sessions      sessions
+	locks         lockTable
+	supplies      sync.Map // The keys are those of the running handlers.
+	warnedOfTypes sync.Map // The keys are flaws.
+	setups        sync.Map // From the declaration of a task to its *topicSetup.
+	runNames      sync.Map // The keys are the names of the running workers and apps in QSERVE.
 
 	progressWarnedAt atomic.Pointer[time.Time]
 }

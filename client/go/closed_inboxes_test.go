@@ -8,7 +8,6 @@ import (
 	"time"
 
 	quorate "github.com/quorate/quorate/client/go"
-	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
 func TestNoMessageMeansAClosedInbox(t *testing.T) {
@@ -48,13 +47,4 @@ func TestNoMessageMeansAClosedInbox(t *testing.T) {
 	is(t, task.Work(ctx, handler, untilEmpty), nil)
 	advice := fmt.Sprintf("quorate job reopen '%s' %d '0'", topic, handle.ID())
 	equal(t, strings.Contains(must(handle.Info(ctx)).Reason, advice), true)
-}
-
-func TestACommitWarnsOfEachMessageThatNobodyGets(t *testing.T) {
-	log := logOf(t, quoratetest.Start(t), "senders", func(ctx context.Context, task *chain, job intJob) error {
-		waiting := must(task.Submit(ctx, 0, &quorate.PublishOptions{Delay: day}))
-		is(t, task.SendTx(job.Tx(), waiting.ID(), "kept", nil), nil)
-		return task.SendTx(job.Tx(), 12345, "lost", nil)
-	})
-	equal(t, log.count("its message is dropped"), 2)
 }

@@ -76,7 +76,7 @@ func (c *Client) Invalidate(ctx context.Context, key string) error {
 func (c *Client) setUnlessChanged(ctx context.Context, marker string, version int64, set []string) ([]byte, error) {
 	var tx Tx
 	tx.Watch(marker, version)
-	r, _ := tx.request(c, set)
+	r, _ := tx.request(set)
 	r.resend = inSession
 	replies, err := c.exec(ctx, r)
 	if isMarkerUnusable(err) {

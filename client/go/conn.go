@@ -159,7 +159,7 @@ func (cn *conn) readFrames() error {
 			return cmp.Or(errorIn(frame.Reply), errors.New("the node has closed it"))
 		case frame.Kind == wire.KindPush:
 			cn.link.client.locks.onPush(frame.Reply)
-			cn.link.client.removals.onPush(frame.Reply)
+			cn.link.client.noteRemoval(frame.Reply)
 		default:
 			cn.deliver(frame, arrivedAt)
 		}

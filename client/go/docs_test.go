@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 	defer os.RemoveAll(e.directory)
 	os.Setenv("QUORATE_URL", quoratetest.Start(e))
 	defer e.cleanup()
-	q = must(quorate.New("", &quorate.Options{Strict: true, ExactValues: true}))
+	q = must(quorate.New("", nil))
 	defer q.Close()
 	m.Run()
 }

@@ -14,7 +14,7 @@ import (
 func ExampleConnect() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	q, err := quorate.Connect(ctx, "", &quorate.Options{Strict: true, ExactValues: true}) // Uses QUORATE_URL.
+	q, err := quorate.Connect(ctx, "", nil) // Uses QUORATE_URL.
 	if err != nil {
 		log.Fatal(err)
 	}

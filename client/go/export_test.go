@@ -48,9 +48,17 @@ func JobWith(salt int64, topic, group string, firstID int64) *Delivery {
 	return &Delivery{worker: new(workerContext), lease: jobLease{source: source{topic, group}, row: row}}
 }
 
+// FollowUpIdentity is the header of a job that the transaction of this one publishes.
+func (d *Delivery) FollowUpIdentity(step, topic, name string, number int) string {
+	return d.lease.followUpIdentity(step, topic, name, number)
+}
+
 // ChildWith is like JobWith, for a child of a task.
 func (d *Delivery) ChildWith(topic, name string) *Delivery {
 	child := JobWith(0, topic, "", 0)
 	child.lease.identity = d.lease.childIdentity(name)
 	return child
 }
+
+// HasSuspect reports whether a suspect holds up the jobs of this process.
+func HasSuspect() bool { return process.isolation.Load() != nil }

@@ -53,7 +53,7 @@ func TestEachEndOfAJobGivesItsProgressTheLifetimeOfTheResult(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	q := connect(t, url, nil)
-	task := quorate.NewTask[int, any](connect(t, url+"/1", &quorate.Options{Strict: true}), "jobs")
+	task := quorate.NewTask[int, any](connect(t, url+"/1", nil), "jobs")
 	for _, end := range []func(id int64){
 		func(id int64) { must(task.Remove(ctx, id)) },
 		func(int64) { must(q.Do(ctx, "PURGE", "jobs.dlq")) },
@@ -78,7 +78,7 @@ func TestTheLongResultOfAChildLastsAnHour(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	q := connect(t, url, nil)
-	for _, worker := range []*quorate.Client{q, connect(t, url+"/1", &quorate.Options{Strict: true})} {
+	for _, worker := range []*quorate.Client{q, connect(t, url+"/1", nil)} {
 		id := runFamilies(t, worker, 1, 2000, pass)
 		equal(t, must(quorate.NewTask[int, []byte](q, "jobs").Handle(id).Result(ctx)), make([]byte, 2000))
 		equal(t, hoursLeft(q, "result", id), 1)

@@ -16,6 +16,8 @@ const (
 	resultHeader    = "quorate-result"
 	identityHeader  = "quorate-identity"
 	scheduledHeader = "quorate-scheduled"
+	unreadHeader    = "quorate-unread"
+	unreadJobHeader = "quorate-unread-job"
 	resultTTL       = time.Hour
 	keyBytesMax     = 1024
 	timedOut        = "timeout:" // The value of a signal that ends its wait as a timeout.

@@ -16,7 +16,7 @@ const resultWaitMax = 30 * time.Second
 // Task is a [Topic] whose jobs have results of the type R. Results are encoded like bodies.
 type Task[T, R any] struct{ Topic[T] }
 
-// NewTask returns the task of a topic, with the defaults of a plain topic. [DefineTask] has safer ones.
+// NewTask returns the task of a topic, without the retention that [DefineTask] sets up.
 func NewTask[T, R any](client *Client, topic string) *Task[T, R] {
 	return &Task[T, R]{*NewTopic[T](client, topic)}
 }
@@ -98,11 +98,11 @@ func (h *Handle[R]) wait(ctx context.Context) (sight, error) {
 // Info is like [Topic.Job].
 func (h *Handle[R]) Info(ctx context.Context) (JobInfo, error) { return h.ofTopic().Job(ctx, h.id) }
 
-// Cancel removes the job and its progress, so that no handler can commit it. It returns false if the
-// job is done or gone. The options may be nil. A task of [DefineTask] always has DeadChildren.
+// Cancel removes the job with its progress and its children, so that no handler can commit them. It returns
+// false if the job is done or gone. The options may be nil, and always count as having DeadChildren.
 func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, error) {
 	o := orZero(options)
-	o.DeadChildren = o.DeadChildren || h.task != nil
+	o.DeadChildren = true
 	count, err := h.ofTopic().RemoveWith(ctx, &o, h.id)
 	if count > 0 {
 		// The job is removed whatever happens to this key, for which the user may lack the right.
@@ -113,10 +113,10 @@ func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, e
 	return count > 0, err
 }
 
-// Retry makes a delayed job or a dead letter ready now. It returns false for any other job. A task
-// of [DefineTask] also revives the failed children.
+// Retry makes a delayed job or a dead letter ready now, and revives its failed children. It returns false
+// if nothing runs again.
 func (h *Handle[R]) Retry(ctx context.Context) (bool, error) {
-	return h.RetryWith(ctx, &RetryOptions{Children: h.task != nil})
+	return h.RetryWith(ctx, &RetryOptions{Children: true})
 }
 
 // RetryWith is like [Handle.Retry], with options. It also returns true if only children run again.
@@ -125,7 +125,7 @@ func (h *Handle[R]) RetryWith(ctx context.Context, options *RetryOptions) (bool,
 	return count > 0, err
 }
 
-func (h *Handle[R]) codec() codec { return codec{h.client, h.task != nil} }
+func (h *Handle[R]) codec() codec { return codec{isTask: h.task != nil} }
 
 func (h *Handle[R]) ofTopic() *Topic[[]byte] { return NewTopic[[]byte](h.client, h.topic) }
 
@@ -136,7 +136,7 @@ func (h *Handle[R]) Progress(ctx context.Context, into any) error {
 	if err != nil {
 		return err
 	}
-	if err := jsonvalue.Decode(bytes.TrimPrefix(stored, []byte("json:")), into, h.codec().isExact()); err != nil {
+	if err := jsonvalue.Decode(bytes.TrimPrefix(stored, []byte("json:")), into); err != nil {
 		return invalid("%w", err)
 	}
 	return nil

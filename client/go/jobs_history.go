@@ -78,6 +78,9 @@ type JobEntry struct {
 	At    time.Time // When it got its state.
 
 	InboxClosed bool // A receive has closed the inbox, or has found it closed.
+
+	bodyCRC uint32 // Of a child.
+	hasCRC  bool   // Entries from before level 9 have none.
 }
 
 // HistoryFilter selects events. A zero field selects all.
@@ -251,6 +254,8 @@ func jobEntry(reply any) JobEntry {
 		At:    timeIn(row, "at"),
 
 		InboxClosed: row.Int("closed") == 1,
+		bodyCRC:     uint32(row.Int("body_crc")),
+		hasCRC:      row.Get("body_crc") != nil,
 	}
 }
 

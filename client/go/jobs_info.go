@@ -43,6 +43,8 @@ type JobInfo struct {
 	Unread      int  // The messages in its inbox.
 
 	InboxClosed bool // See [ReceiveOrClose].
+	// NoRedrive says why a retry of all dead letters leaves this one: "unread", "caught" or "cancelled".
+	NoRedrive string
 }
 
 func jobInfo(reply any) JobInfo {
@@ -65,6 +67,7 @@ func jobInfo(reply any) JobInfo {
 		PublishedAt: timeIn(row, "published_at"),
 		ParentGone:  row.Int("parent_gone") == 1,
 		Unread:      int(row.Int("unread")),
+		NoRedrive:   row.Text("no_redrive"),
 		InboxClosed: row.Int("inbox_closed") == 1,
 	}
 }

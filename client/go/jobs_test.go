@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math"
 	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -45,7 +45,7 @@ func TestEachFailureReachesTheCallerWithItsReason(t *testing.T) {
 		"Goexit":        func() (any, error) { runtime.Goexit(); return nil, nil },
 		"errorString":   func() (any, error) { return nil, errors.New("") },
 		"cannot encode": func() (any, error) { return math.NaN(), nil },
-		"too large":     func() (any, error) { return make([]byte, 7<<20), nil },
+		"too large":     func() (any, error) { return strings.Repeat("x", 9<<20), nil },
 	}
 	task := quorate.NewTask[string, any](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
@@ -105,7 +105,7 @@ func TestOptionsOfJobsAndTopics(t *testing.T) {
 	is(t, topic.Resume(ctx), nil)
 	is(t, topic.Work(ctx, note, &quorate.WorkOptions{Group: "g", UntilEmpty: true}), nil)
 	equal(t, seen, "21k")
-	equal(t, topic.Work(ctx, note, &quorate.WorkOptions{Group: "none"}).(*quorate.ServerError).Code, "NOGROUP")
+	says(t, topic.Work(ctx, note, &quorate.WorkOptions{Group: "none"}), "NOGROUP")
 	is(t, topic.Work(ctx, note, &quorate.WorkOptions{Lease: 30}), quorate.ErrInvalid)
 	is(t, errOf(quorate.NewTask[int, int](q, "a{}").Submit(ctx, 1, nil)), quorate.ErrInvalid, "needs a tag")
 }
@@ -251,7 +251,7 @@ func TestADeadlockOfJobsIsNoFailure(t *testing.T) {
 	equal(t, string(must(q.Get(ctx, "attempts"))), "3")
 }
 
-func TestHooksAndTheWarningOfAPlainLock(t *testing.T) {
+func TestHooksPassAValueFromJobToJob(t *testing.T) {
 	type tenant struct{}
 	hook := quorate.Hook{
 		Publish: func(ctx context.Context, _ string, headers map[string]string, next func(context.Context) error) error {
@@ -262,18 +262,15 @@ func TestHooksAndTheWarningOfAPlainLock(t *testing.T) {
 			return next(context.WithValue(ctx, tenant{}, j.Headers["tenant"]))
 		},
 	}
-	var log output
-	q, _, _ := withProxy(t, &quorate.Options{Hooks: []quorate.Hook{{}, hook}, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	q, _, _ := withProxy(t, &quorate.Options{Hooks: []quorate.Hook{{}, hook}})
 	first, second := quorate.NewTopic[int](q, "first"), quorate.NewTopic[int](q, "second")
 	for i := range 2 {
 		must(first.Publish(context.WithValue(ctx, tenant{}, "shop"), i, nil))
 	}
 	is(t, first.Work(ctx, func(ctx context.Context, j *job) error {
-		defer must(q.Lock(ctx, "l", nil)).Unlock(ctx)
 		return second.PublishTx(ctx, j.Tx(), j.Body, nil)
 	}, untilEmpty), nil)
-	equal(t, pull(t, second.Jobs(ctx, ""))().Headers, map[string]string{"tenant": "shop"})
-	equal(t, log.count("use job.Lock"), 1)
+	equal(t, pull(t, second.Jobs(ctx, ""))().Headers["tenant"], "shop")
 }
 
 func TestSchedules(t *testing.T) {

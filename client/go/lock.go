@@ -41,20 +41,20 @@ type Lock struct {
 	isReleased  atomic.Bool
 	endsWithJob bool
 	mode        lockMode // Only of a job's lock.
-	// A handler that takes a lock, and the length of its transaction at that time.
-	job      *Delivery
-	txLength int
 }
 
 // Lock waits for a lock, in the order of arrival. The context limits only the wait. If the call
 // fails, the client withdraws the request in the background. Locks are not reentrant.
+//
+// In a handler, use [Delivery.Lock] to guard [Delivery.Tx]. If that is written under this lock, and the lock is
+// released before the commit, the job becomes a dead letter.
 func (c *Client) Lock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
-	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), wait: lockWait, job: jobIn(ctx)})
+	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), wait: lockWait, taker: handlerOf(ctx)})
 }
 
 // TryLock is like [Client.Lock], but returns [ErrLocked] instead of waiting.
 func (c *Client) TryLock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
-	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), job: jobIn(ctx)})
+	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), taker: handlerOf(ctx)})
 }
 
 // Context returns a context that ends when the lock is released or lost. After a loss, its cause is
@@ -100,9 +100,7 @@ func (l *Lock) release(ctx context.Context) error {
 		return loss
 	}
 	c.locks.remove(l)
-	if l.job != nil && l.job.tx.length() > l.txLength {
-		l.job.worker.warnOnce("job.Tx was written under a lock that is released before the commit; use job.Lock")
-	}
+	locksOfHandlers.Delete(l)
 	words := []string{"UNLOCK", l.name, "OWNER", l.owner, "TOKEN", decimal(l.token)}
 	if loss == nil {
 		r := cleanup(words...)
@@ -150,10 +148,9 @@ type lockRequest struct {
 	LockOptions
 	name        string
 	wait        time.Duration // Of one attempt. With 0, there is only one.
-	waitsOnce   bool          // There is only one attempt.
 	isStandby   bool
 	endsWithJob bool
-	job         *Delivery
+	taker       any // See handlerOf.
 }
 
 func (q *lockRequest) words() []string {
@@ -189,9 +186,9 @@ func (c *Client) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Lock{claim: claim{q.name, q.Owner}, token: token, endsWithJob: q.endsWithJob, job: q.job}
-	if l.job != nil {
-		l.txLength = l.job.tx.length()
+	l := &Lock{claim: claim{q.name, q.Owner}, token: token, endsWithJob: q.endsWithJob}
+	if q.taker != nil {
+		locksOfHandlers.Store(l, q.taker)
 	}
 	l.lease = lease{client: c, ttl: q.TTL, trusted: q.TTL / 10 * 9, lost: ErrLockLost}
 	l.lease.renewal = func() []string { return q.renewal(token) }
@@ -214,9 +211,6 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 	for mayHold := false; ; {
 		// A repetition keeps the place in the line. If this process freezes, the place ends.
 		r := &request{lane: leaseLane, waits: q.wait > 0, repeatAfter: q.wait / 2}
-		if q.waitsOnce {
-			r.repeatAfter = 0 // A repetition would begin the wait again.
-		}
 		r.words = with(q.words(), r.waits, "WAIT", millis(q.wait))
 		token, err := call[int64](ctx, c, r)
 		isHeld, begunAt := token != 0, r.sentAt
@@ -230,7 +224,7 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 		if isHeld {
 			return token, begunAt, nil
 		}
-		if err == nil && r.waits && !q.waitsOnce || q.isStandby && c.outlast(ctx, err, "campaign", q.name) {
+		if err == nil && r.waits || q.isStandby && c.outlast(ctx, err, "campaign", q.name) {
 			continue
 		}
 		if mayHold || r.abandoned != nil {

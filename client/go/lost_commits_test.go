@@ -2,6 +2,7 @@ package quorate_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -17,6 +18,10 @@ func TestAfterALostReplyOnlyACommittedJobSucceeds(t *testing.T) {
 	for end, interfere := range map[string]func(q *quorate.Client, id string){
 		"committed": func(*quorate.Client, string) {},
 		"removed":   func(q *quorate.Client, id string) { must(q.Do(ctx, "QREMOVE", topic, id)) },
+		"removed without a trace": func(q *quorate.Client, id string) {
+			must(q.Do(ctx, "QSET", topic, "HISTORY", "OFF"))
+			must(q.Do(ctx, "QREMOVE", topic, id))
+		},
 		"waiting": func(q *quorate.Client, id string) {
 			redeliver(q, id)
 			must(q.Do(ctx, "NACK", topic, id+"@2", "KEEP", "DELAY", 600_000))
@@ -48,7 +53,25 @@ func TestAfterALostReplyOnlyACommittedJobSucceeds(t *testing.T) {
 			}
 			p.disconnect()
 			p.replies.Unlock()
-			equal(t, <-outcomes == nil, end == "committed")
+			err := <-outcomes
+			equal(t, err == nil, end == "committed")
+			equal(t, errors.Is(err, quorate.ErrInDoubt), end == "removed without a trace")
 		})
 	}
+}
+
+func TestAPlainJobThatWasRemovedBeforeItsAckDoesNotSucceed(t *testing.T) {
+	q, direct, p := withProxy(t, nil)
+	id := must(quorate.NewTopic[int](direct, "jobs").Publish(ctx, 1, nil))
+	outcomes := make(chan error, 1)
+	background(t, func(running context.Context) error {
+		return quorate.NewTopic[int](q, "jobs").Work(running, func(_ context.Context, job intJob) error {
+			job.OnOutcome(func(err error) { outcomes <- err })
+			p.replies.Lock() // The news of the removal does not arrive.
+			return errOf(direct.Do(ctx, "QREMOVE", "jobs", id))
+		}, nil)
+	})
+	eventually(t, func() bool { return p.requests.count("ACK") > 0 })
+	p.replies.Unlock()
+	is(t, <-outcomes, quorate.ErrJobLost)
 }

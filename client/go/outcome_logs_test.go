@@ -61,7 +61,8 @@ func TestAJobThatDiesOfAnErrorIsLoggedOnceInTheContextOfItsHooks(t *testing.T) {
 		stop := background(t, func(ctx context.Context) error { return task.Work(ctx, handler, nil) })
 		is(t, errOf(handle.Result(ctx)), quorate.ErrJobFailed)
 		is(t, stop(), nil)
-		equal(t, []any{name, log.count("level=ERROR"), log.count(`a job has failed" error=`)}, []any{name, 1, 1})
+		wantErrors := map[bool]int{true: 1}[name != "own rejection"]
+		equal(t, []any{name, log.count("level=ERROR"), log.count(`a job has failed" error=`)}, []any{name, wantErrors, 1})
 		equal(t, log.count("tag=of-the-job"), log.count("level="))
 	}
 }

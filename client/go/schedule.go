@@ -130,6 +130,21 @@ func (r rule) next(after int64) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
+func (r rule) isLocal() bool { return r.Cron != "" && cmp.Or(r.TimeZone, "UTC") != "UTC" }
+
+// endOfRun returns the time up to which the job for due counts. A worker with other time-zone data may have
+// stored due. If it is none of the own times, and the next one is the nearest, these are the same run.
+func (r rule) endOfRun(due, now int64) int64 {
+	const zonesDifferMs = 3 * 3_600_000
+	end := max(now, due)
+	if next, err := r.next(end); err == nil && r.isLocal() && next-due <= zonesDifferMs {
+		if nearest, _ := r.next(due - (next - due) - 1); nearest == next {
+			return next
+		}
+	}
+	return end
+}
+
 func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 	for _, s := range schedules {
 		k := &ticker{client: t.client, topic: t.name, task: t.task, Schedule: s}

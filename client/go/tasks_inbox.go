@@ -50,13 +50,12 @@ func receive[M any](
 		if found = s.store.entry("receive", name); err != nil || !found.hasMessage() {
 			return err
 		}
-		c := codec{job.lease.client, job.lease.task != nil}
-		if message, err = decodeResult[M](c, bytes.Clone(found.Value)); err == nil {
+		if message, err = decodeResult[M](job.lease.codec(), bytes.Clone(found.Value)); err == nil {
 			return nil
 		}
 		// The advice has its own line, because `quorate job reasons` counts equal first lines.
 		err = fmt.Errorf("%w\nto discard the message, run: quorate job reopen %s %d %s", err, shellWord(job.Topic), job.ID, shellWord(name))
-		return unreadableEntry(job, c, name, err)
+		return unreadableEntry(job, name, err)
 	})
 	return message, found, err
 }
@@ -90,8 +89,9 @@ func (h *Handle[R]) toInbox(ctx context.Context, stored string, options *SendOpt
 	return h.signal(ctx, messageID(options), stored, "INBOX")
 }
 
-// SendTx is like [Handle.Send]. Its reply is 1, 0 for a repeated ID, or nil if the job is gone. An error
-// also makes the commit fail.
+// SendTx is like [Handle.Send]. Its reply is 1, 0 for a repeated ID, or nil if the job is gone or has closed
+// its inbox. The message is then a dead letter of this topic, with the header quorate-unread. An error also
+// makes the commit fail.
 func (t *Task[T, R]) SendTx(tx *Tx, jobID int64, message any, options *SendOptions) error {
 	if tx == nil {
 		return errNilTx
@@ -99,7 +99,7 @@ func (t *Task[T, R]) SendTx(tx *Tx, jobID int64, message any, options *SendOptio
 	stored, err := t.Handle(jobID).storedMessage(message)
 	if tx.fail(err); err == nil {
 		words := []string{"QSIGNAL", t.name, decimal(jobID), messageID(options), stored, "INBOX"}
-		tx.addCommand(txCommand{words: words})
+		err = tx.addCommand(txCommand{words: words})
 	}
 	return err
 }
@@ -114,7 +114,7 @@ func (h *Handle[R]) storedMessage(message any) (string, error) {
 			return "", invalid("the message is a %T, but the task %q takes a %v", message, h.topic, declared)
 		}
 	}
-	text, err := h.codec().encodeJSON(subject{use: asMessage}, message)
+	text, err := encodeJSON(subject{use: asMessage}, message)
 	if text == "null" {
 		return "", invalid("the message is null, which stands for no message; send another value")
 	}

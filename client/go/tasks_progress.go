@@ -7,7 +7,7 @@ import (
 	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
-// A replay holds back the progress that the handler of a task reports while it repeats stored calls.
+// A replay holds back the progress that a handler reports while it repeats stored calls.
 // Otherwise the progress would begin again at each delivery.
 type replay struct {
 	mu       sync.Mutex

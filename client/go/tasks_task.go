@@ -9,8 +9,6 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const taskGrace = 20 * time.Second
-
 // TaskOptions are the options of [DefineTask].
 type TaskOptions struct {
 	// Keep is required, and at most 400 days. For this long after the end of a job, its Name refuses
@@ -30,13 +28,8 @@ type TaskDefinition[T, R any] struct {
 }
 
 // DefineTask declares a task with bodies of the type T, and results of the type R.
-// Unlike one from [NewTask], it is safe whatever the client's options are:
-//   - It sets its topic up for [TaskOptions.Keep], and a job that expires becomes a dead letter.
-//   - All its values are exact and JSON, also a []byte. Each job has a result.
-//   - A stored value that a worker cannot read fails the delivery, because a deploy may be under way.
-//   - The idempotency keys of a child follow from its parent and its name, so they survive a restore.
-//   - [Handle.Cancel] and [Handle.Retry] include the children, also the dead ones.
-//   - The default Grace of a worker is 20 s, which ends before Kubernetes kills the process.
+// Unlike one from [NewTask], it sets its topic up for [TaskOptions.Keep], and a job that expires becomes a
+// dead letter. All its values are JSON, also a []byte, and each job has a result.
 //
 // Its jobs have no ID or ResultTTL, and its workers no Group. With wrong options, each call that
 // publishes or works returns [ErrInvalid].
@@ -83,13 +76,11 @@ func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 	return o, d.check()
 }
 
-func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
+func (d declaration) checkHandler(o HandlerOptions) error {
 	if o.Group != "" {
-		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups", d.topic)
+		return invalid("a worker of the task %q cannot have a Group; use a plain topic for additional groups", d.topic)
 	}
-	o.Grace = cmp.Or(o.Grace, taskGrace)
-	o.ResultsInHistory = d.hasHistory
-	return o, cmp.Or(d.check(), checkResults(d.topic))
+	return cmp.Or(d.check(), checkResults(d.topic))
 }
 
 // SubmitTx is like [Topic.PublishTx], for a job whose result is stored. A task of [DefineTask] sets its

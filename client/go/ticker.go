@@ -78,6 +78,9 @@ func (k *ticker) step(ctx context.Context) error {
 	}
 	latest := max(now, time.Now().UnixMilli())
 	plausible, err := stored.Rule.next(latest + clocksDifferMs)
+	if err == nil && stored.Rule.isLocal() { // By other time-zone data, the next run may just have had its job.
+		plausible, err = stored.Rule.next(plausible)
+	}
 	switch {
 	case err != nil:
 	case stored.Next > plausible:
@@ -100,7 +103,7 @@ func (k *ticker) step(ctx context.Context) error {
 			job = append(job, "HEADER", resultHeader, millis(k.task.keep), "HEADER", scheduledHeader, decimal(stored.Next))
 		}
 		tx.add(with(job, k.NoOverlap, "UNIQUE", "schedule:"+k.Name)...)
-		err = k.advance(ctx, tx, stored.Rule, max(now, stored.Next))
+		err = k.advance(ctx, tx, stored.Rule, stored.Rule.endOfRun(stored.Next, now))
 	}
 	if err == nil {
 		k.tick = nil
@@ -173,14 +176,14 @@ func (k *ticker) advance(ctx context.Context, tx *Tx, r rule, after int64) error
 }
 
 func (k *ticker) store(ctx context.Context, tx *Tx, s storedSchedule) error {
-	value, _ := jsonvalue.Encode(s, false)
+	value, _ := jsonvalue.Encode(s)
 	tx.add("SET", k.key, string(value))
 	return k.commitWithTick(ctx, tx, s.Next)
 }
 
 func (k *ticker) commitWithTick(ctx context.Context, tx *Tx, due int64) error {
 	at := decimal(due)
-	r, _ := tx.request(k.client, k.ticks.command("PUB", at, "AT", at, "UNIQUE", at, "TTL", "20000"))
+	r, _ := tx.request(k.ticks.command("PUB", at, "AT", at, "UNIQUE", at, "TTL", "20000"))
 	return k.client.execOwn(ctx, r)
 }
 

@@ -12,15 +12,18 @@ import (
 )
 
 // Topic is a queue of jobs whose bodies have the type T. A []byte is stored as it is, and any other
-// type as JSON. A number in an `any` is a float64, but an integer that a float64 would change, such
-// as an id with 19 digits, is an [encoding/json.Number]. See also [Options.ExactValues].
+// type as JSON. In an `any`, an integer from 2^53 on is an [encoding/json.Number], and any other number a float64.
+//
+// A body, result, progress, signal or value of a step is refused if it would not come back equal from its JSON,
+// such as a string that is no UTF-8, or a struct with data in an unexported field; give that the tag `json:"-"`.
+// The caller gets [ErrInvalid]; a step or a result makes its job a dead letter.
 type Topic[T any] struct {
 	client *Client
 	name   string
 	task   *topicSetup // It is nil unless the topic comes from DefineTask.
 }
 
-func (t *Topic[T]) codec() codec { return codec{t.client, t.task != nil} }
+func (t *Topic[T]) codec() codec { return codec{isTask: t.task != nil} }
 
 // NewTopic returns a topic. It sends nothing, because topics need not be created.
 func NewTopic[T any](client *Client, name string) *Topic[T] {
@@ -104,7 +107,7 @@ func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (
 	// A full node refuses duplicates too. Its error would make the caller believe that the job will not run.
 	isNodeFull := hasCause(err, CauseMemoryFull) || hasCause(err, CauseShardFull) || hasCause(err, CauseDiskFull)
 	if name := cmp.Or(o.Name, o.ID); isNodeFull && name != "" && !errors.Is(err, ErrInDoubt) {
-		if id, _ := call[int64](ctx, t.client, read("QFIND", t.name, name)); id != 0 {
+		if id, _ := call[int64](ctx, t.client, read("QFIND", t.name, name, "TENANT", o.Tenant)); id != 0 {
 			return Publication{ID: id, Duplicate: true}, nil
 		}
 	}
@@ -112,8 +115,8 @@ func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (
 	if full, ok := reply.(wire.Map); ok {
 		p = Publication{full.Int("id"), full.Int("duplicate") == 1}
 	}
-	if job := jobIn(ctx); job != nil && job.worker.client == t.client { // Another client may have another cluster.
-		job.checkOwnName(t.name, p.ID)
+	if job := t.client.jobIn(ctx); job != nil && err == nil && p.ID == job.ID && job.isOwnTopic(t.name) {
+		return Publication{}, job.rejectOwnName(cmp.Or(o.Name, o.ID))
 	}
 	return p, err
 }
@@ -130,7 +133,9 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 		if !checksNow {
 			command.toCheck = t.task
 		}
-		tx.addCommand(command)
+		if err := tx.addCommand(command); err != nil {
+			return err
+		}
 		return t.task.ensureFor(ctx, tx.job, checksNow)
 	})
 	tx.fail(err)
@@ -176,8 +181,11 @@ func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
 	words = append(words, o.Fence.fence()...)
 	headers := map[string]string{}
 	maps.Copy(headers, o.Headers)
-	if t.task != nil { // An identity in copied headers would give two jobs the same idempotency keys.
-		delete(headers, identityHeader)
+	// These describe the job whose headers were copied. Its identity would give two jobs the same idempotency keys.
+	for _, name := range []string{identityHeader, unreadHeader, unreadJobHeader} {
+		delete(headers, name)
+	}
+	if t.task != nil {
 		delete(headers, scheduledHeader)
 	}
 	if o.ResultTTL < 0 {
@@ -230,8 +238,8 @@ type TopicSettings struct {
 	// steps of jobs that have ended. A History of -1 deletes all events and turns it off.
 	History    int
 	HistoryFor time.Duration
-	// MaxCrashes makes a job a dead letter when so many workers have vanished with it, from 3 to 1000. By
-	// default, and after -1, only MaxFailures limits that.
+	// MaxCrashes makes a job a dead letter when so many workers have vanished with it, from 3 to 1000. The
+	// default is 3, for a job that has run alone. After -1, only MaxFailures limits that.
 	MaxCrashes int
 	// DeadTTL is a setting of a dead-letter queue, such as NewTopic[any](client, task.Topic()+".dlq"). It
 	// deletes each dead letter this long after its death. By default, and after -1, they stay.

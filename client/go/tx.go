@@ -16,12 +16,19 @@ import (
 //
 // With several shards, all names need the same {tag}.
 type Tx struct {
-	mu       sync.Mutex
-	watched  []string // Keys and versions.
-	commands []txCommand
-	tasks    []*topicSetup
-	err      error
-	job      *Delivery // It is nil unless the worker commits the transaction.
+	mu sync.Mutex
+	txDraft
+	job *Delivery // It is nil unless the worker commits the transaction.
+}
+
+// A txDraft is the content of a transaction. Its slices only grow, so a copy can be read without the mutex.
+type txDraft struct {
+	watched     []string // Keys and versions.
+	commands    []txCommand
+	tasks       []*topicSetup
+	err         error
+	step        string  // It is "" outside of a step.
+	clientLocks []*Lock // Those of Client.Lock that the handler held during a write.
 }
 
 // noteTask reports whether this is the first job with a TTL of the task, so that many jobs need only one set-up.
@@ -37,8 +44,7 @@ func (tx *Tx) noteTask(task *topicSetup) bool {
 
 type txCommand struct {
 	words   []string
-	signal  *signalValue // If it is set, it follows the words.
-	toCheck *topicSetup  // If it is set, the commit checks the settings of this topic.
+	toCheck *topicSetup // If it is set, the commit checks the settings of this topic.
 }
 
 func (tx *Tx) topicsToCheck() (tasks []*topicSetup) {
@@ -112,15 +118,22 @@ func (tx *Tx) Do(command string, args ...any) {
 	}
 }
 
-func (tx *Tx) add(words ...string) { tx.addCommand(txCommand{words: words}) }
+func (tx *Tx) add(words ...string) { _ = tx.addCommand(txCommand{words: words}) }
 
-func (tx *Tx) addCommand(command txCommand) {
+func (tx *Tx) addCommand(command txCommand) error {
 	if tx.job != nil {
-		tx.job.warnIfLate("a command for job.Tx")
+		if err := tx.job.checkNotLate("a command for job.Tx"); err != nil {
+			return err
+		}
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	tx.commands = append(tx.commands, command)
+	// The fence of job.Lock is no write.
+	if tx.job != nil && command.words[0] != "FENCE" {
+		tx.clientLocks = tx.job.addClientLocks(tx.clientLocks)
+	}
+	return nil
 }
 
 func (tx *Tx) fail(err error) {
@@ -129,16 +142,13 @@ func (tx *Tx) fail(err error) {
 	tx.err = cmp.Or(tx.err, err)
 }
 
-// setAside empties the transaction. The returned function makes it as it was before.
-func (tx *Tx) setAside() (restore func()) {
-	var other Tx
+// setAside empties the transaction for a step. The returned function makes it as it was before.
+func (tx *Tx) setAside(step string) (restore func()) {
+	other := txDraft{step: step}
 	swap := func() {
 		tx.mu.Lock()
 		defer tx.mu.Unlock()
-		tx.watched, other.watched = other.watched, tx.watched
-		tx.commands, other.commands = other.commands, tx.commands
-		tx.tasks, other.tasks = other.tasks, tx.tasks
-		tx.err, other.err = other.err, tx.err
+		tx.txDraft, other = other, tx.txDraft
 	}
 	swap()
 	return swap
@@ -172,26 +182,8 @@ func (tx *Tx) firstRecipient() string {
 	return ""
 }
 
-// checkPublished takes the replies to the transaction of a job.
-func (tx *Tx) checkPublished(replies any) {
-	tx.mu.Lock()
-	commands := tx.commands
-	tx.mu.Unlock()
-	all := wire.As[[]any](replies)
-	for at, reply := range all[:min(len(all), len(commands))] {
-		switch words := commands[at].words; {
-		case len(words) > 1 && words[0] == "PUB":
-			tx.job.checkOwnName(words[1], wire.As[int64](reply))
-		case len(words) == 6 && words[0] == "QSIGNAL" && reply == nil:
-			tx.job.warnOfDroppedMessage(words[1], words[2])
-		}
-	}
-}
-
 // request returns an EXEC without a session, with further commands at its end.
-func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
+func (tx *txDraft) request(further ...[]string) (*request, error) {
 	r := read(append([]string{"EXEC", decimal(len(tx.watched) / 2)}, tx.watched...)...)
 	if len(tx.watched) > 0 {
 		r.name = tx.watched[0]
@@ -201,15 +193,7 @@ func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
 		r.name = cmp.Or(r.name, wire.NameIn(words))
 	}
 	for _, command := range tx.commands {
-		words := command.words
-		if command.signal != nil {
-			stored, err := command.signal.storedBy(codec{c, tx.job != nil && tx.job.lease.task != nil})
-			if err != nil {
-				return r, err
-			}
-			words = append(slices.Clip(words), stored)
-		}
-		add(words)
+		add(command.words)
 	}
 	for _, words := range further {
 		add(words)
@@ -232,9 +216,19 @@ func (c *Client) commit(ctx context.Context, tx *Tx, isStrict bool) ([]any, erro
 	if tx.job != nil {
 		return nil, invalid("the worker commits the transaction of a job; return nil from the handler instead")
 	}
-	r, err := tx.request(c)
+	tx.mu.Lock()
+	draft := tx.txDraft
+	tx.mu.Unlock()
+	r, err := draft.request()
 	if err != nil || tx.length() == 0 {
 		return nil, err
+	}
+	if job := c.jobIn(ctx); job != nil {
+		for _, command := range draft.commands {
+			if err := job.checkOwnName(ctx, command.words); err != nil {
+				return nil, err
+			}
+		}
 	}
 	if r.resend = inSession; r.name == "" {
 		r.resend = never

@@ -4,18 +4,17 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"math"
 	"math/rand/v2"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
 	quorate "github.com/quorate/quorate/client/go"
-	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-const lossWarning, lossRefusal = "will not come back equal", "would not come back equal"
+const lossRefusal = "would not come back equal"
 
 type parcel struct {
 	Text   string
@@ -107,52 +106,62 @@ func travel(q *quorate.Client, topic string, sent parcel) (back map[string]parce
 	return back, errs
 }
 
-func TestEachValueComesBackEqualOrIsReported(t *testing.T) {
-	t.Parallel()
-	url, lost := quoratetest.Start(t), 0
-	exact := connect(t, url, &quorate.Options{ExactValues: true})
+// survivesJSON needs no code of the library. Each number in an `any` is a float64, or a large integer.
+func survivesJSON(sent parcel) bool {
+	var withoutNumbers func(any) any
+	withoutNumbers = func(value any) any {
+		switch value := value.(type) {
+		case json.Number:
+			return must(value.Float64())
+		case []any:
+			return []any{withoutNumbers(value[0]), withoutNumbers(value[1])}
+		case map[string]any:
+			for key, inner := range value {
+				return map[string]any{key: withoutNumbers(inner)}
+			}
+		}
+		return value
+	}
+	if sent.Inner != nil && !survivesJSON(*sent.Inner) {
+		return false
+	}
+	sent.Inner, sent.Extra = nil, withoutNumbers(sent.Extra)
+	var back parcel
+	return json.Unmarshal(must(json.Marshal(sent)), &back) == nil && reflect.DeepEqual(back, sent)
+}
+
+func TestEachValueComesBackEqualOrIsRefused(t *testing.T) {
+	q, lost := client(t), 0
 	const seeds = 24
 	for seed := range uint64(seeds) {
-		sent, log := parcels{rand.New(rand.NewPCG(seed, 0)), seed%3 > 0}.next(2), new(output)
-		lenient := connect(t, url, &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
-		back, errs := travel(lenient, fmt.Sprint("lenient", seed), sent)
-		isEqual, warnings := reflect.DeepEqual(back["body"], sent), log.count(lossWarning)
-		exactBack, exactErrs := travel(exact, fmt.Sprint("exact", seed), sent)
+		sent := parcels{rand.New(rand.NewPCG(seed, 0)), seed%3 > 0}.next(2)
+		back, errs := travel(q, fmt.Sprint("parcels", seed), sent)
+		isEqual := survivesJSON(sent)
 		for _, use := range []string{"body", "step", "signal", "transaction", "result", "progress"} {
-			is(t, errs[use], nil)
-			equal(t, back[use], back["body"])
 			if isEqual {
-				is(t, exactErrs[use], nil)
-				equal(t, exactBack[use], sent)
+				is(t, errs[use], nil)
+				equal(t, back[use], sent)
 			} else {
-				says(t, exactErrs[use], lossRefusal)
+				says(t, errs[use], lossRefusal)
 			}
 		}
 		if !isEqual {
 			lost++
 		}
-		// Both signals are one use.
-		if want := map[bool]int{false: 5}[isEqual]; warnings != want {
-			t.Fatalf("seed %d has %d warnings, and not %d: %+v", seed, warnings, want, sent)
-		}
-		lenient.Close()
 	}
 	if lost < seeds/4 || lost > seeds*2/3 {
 		t.Fatalf("%d of %d values have lost something", lost, seeds)
 	}
 }
 
-func TestAClientWarnsOnceOfEachKindOfLoss(t *testing.T) {
-	q, log := clientWithLog(t)
-	for i := range 3 {
-		topic := quorate.NewTopic[parcel](q, fmt.Sprint(i))
-		must(topic.Publish(ctx, parcel{Text: fmt.Sprint("password\xff", i)}, nil))
-		must(topic.Publish(ctx, parcel{Inner: &parcel{secret: i + 1}}, nil))
-	}
-	equal(t, log.count(lossWarning), 2)
-	equal(t, log.count("at .Text, a string is not valid UTF-8"), 1)
-	equal(t, log.count("at .Inner, the field secret of a quorate_test.parcel is not exported"), 1)
-	equal(t, log.count("password"), 0)
+func TestARefusalNamesThePlaceOfTheLossButNoData(t *testing.T) {
+	q, _ := onSharedNode(t)
+	topic := quorate.NewTopic[parcel](q, newTopic(t))
+	_, err := topic.Publish(ctx, parcel{Text: "password\xff"}, nil)
+	is(t, err, quorate.ErrInvalid, "at .Text, a string is not valid UTF-8")
+	equal(t, strings.Contains(err.Error(), "password"), false)
+	_, err = topic.Publish(ctx, parcel{Inner: &parcel{secret: 1}}, nil)
+	is(t, err, quorate.ErrInvalid, "at .Inner, the field secret of a quorate_test.parcel is not exported")
 }
 
 func TestAWholeFloatOfAnotherLanguageIsAnInteger(t *testing.T) {
@@ -164,5 +173,5 @@ func TestAWholeFloatOfAnotherLanguageIsAnInteger(t *testing.T) {
 	var bodies []int
 	is(t, topic.Work(ctx, func(_ context.Context, j *job) error { bodies = append(bodies, j.Body); return nil }, untilEmpty), nil)
 	equal(t, bodies, []int{3, -200})
-	equal(t, len(reasonsOfTheDead(topic)), 1)
+	equal(t, pull(t, topic.Jobs(ctx, ""))().Failures, 1)
 }

@@ -17,12 +17,9 @@ type chain = quorate.Task[int, any]
 func logOf(t *testing.T, url, topic string, handler func(context.Context, *chain, *quorate.Job[int]) error) *output {
 	log := new(output)
 	q := connect(t, url, &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
-	task := quorate.NewTask[int, any](q, strings.TrimSuffix(topic, ".dlq"))
+	task := quorate.NewTask[int, any](q, topic)
 	for _, name := range []string{"a", "b"} {
 		must(task.Publish(ctx, 0, &quorate.PublishOptions{Name: name}))
-	}
-	if strings.HasSuffix(topic, ".dlq") {
-		is(t, task.Topic.Work(ctx, func(context.Context, *quorate.Job[int]) error { return quorate.Reject(nil) }, untilEmpty), nil)
 	}
 	run := func(ctx context.Context, job *quorate.Job[int]) error { return handler(ctx, task, job) }
 	is(t, quorate.NewTopic[int](q, topic).Work(ctx, run, untilEmpty), nil)
@@ -53,33 +50,6 @@ func TestAWaitWithAnUnsentMessageWarnsOnce(t *testing.T) {
 		}
 	}
 	equal(t, field(connect(t, url, nil), "QINFO", "mails", "messages"), 2)
-}
-
-func TestASuccessorWithTheNameOfItsJobWarnsOnce(t *testing.T) {
-	t.Parallel()
-	url := quoratetest.Start(t)
-	others := quorate.NewTopic[int](connect(t, url, nil), "others")
-	for kind, warnings := range map[string]int{"tx": 1, "step": 1, "id": 1, "submit": 1, "dead.dlq": 1, "other topic": 0, "other name": 0} {
-		log := logOf(t, url, kind, func(ctx context.Context, own *chain, job *quorate.Job[int]) error {
-			options := &quorate.PublishOptions{Name: job.Name}
-			switch kind {
-			case "id":
-				return errOf(own.Publish(ctx, 1, &quorate.PublishOptions{ID: job.Name}))
-			case "step":
-				return errOf(quorate.Step(ctx, job.Delivery, "next", func(ctx context.Context) (any, error) {
-					return nil, own.PublishTx(ctx, job.Tx(), 1, options)
-				}))
-			case "submit":
-				return errOf(own.Submit(ctx, 1, options))
-			case "other topic":
-				return others.PublishTx(ctx, job.Tx(), 1, options)
-			case "other name":
-				options.Name, options.Delay = job.Name+":1", time.Hour
-			}
-			return own.PublishTx(context.Background(), job.Tx(), 1, options)
-		})
-		equal(t, []any{kind, log.count("with its own name")}, []any{kind, warnings})
-	}
 }
 
 func TestProgressThatDoesNotFitWarnsOnce(t *testing.T) {

@@ -11,26 +11,22 @@ import (
 
 const delayMax = 400 * 24 * time.Hour
 
-// answers acknowledges jobs in batches. The jobs that end during one ACK form the next batch.
-type answers struct {
-	consumer
-	unsent []string // Receipts.
-	sent   int      // The number of jobs in the ACKs that are under way.
-	acked  chan int // Gets the number of jobs of each ACK that has ended.
-}
-
-func (a *answers) ack(receipt string) { a.unsent = append(a.unsent, receipt) }
-
-func (a *answers) sendAcks(isUrgent bool) {
-	count := min(len(a.unsent), rules.IDsMax)
-	if count == 0 || a.sent > 0 && !isUrgent {
+// sendAcks acknowledges jobs in batches. The jobs that end during one ACK form the next batch.
+func (s *supply) sendAcks() {
+	count := min(len(s.unacknowledged), rules.IDsMax)
+	holdsUpFetch := s.prefetch.HasTenants && !s.fetchesAhead
+	if count == 0 || s.acknowledging > 0 && !holdsUpFetch {
 		return
 	}
-	receipts := slices.Clone(a.unsent[:count])
-	a.unsent, a.sent = append(a.unsent[:0], a.unsent[count:]...), a.sent+count
-	a.requests.start(func() {
-		defer func() { a.acked <- count }()
-		a.acknowledge(receipts)
+	receipts := slices.Clone(s.unacknowledged[:count])
+	s.unacknowledged = append(s.unacknowledged[:0], s.unacknowledged[count:]...)
+	s.acknowledging += count
+	s.requests.start(func() {
+		s.acknowledge(receipts)
+		s.slots.update(func(time.Time) {
+			s.acknowledging -= count
+			s.sendAcks()
+		})
 	})
 }
 

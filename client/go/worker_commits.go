@@ -16,6 +16,8 @@ import (
 // ordinary keys, the results of a backlog would fill the node.
 const childKeyBytesMax = 1 << 10
 
+var errCommitInDoubt = fmt.Errorf("%w: the reply to the commit of the job was lost", ErrInDoubt)
+
 // A committer sends the commits of jobs and the requests of steps, and repeats them if there is no room.
 type committer struct {
 	client           *Client
@@ -47,7 +49,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 			further = append(further, []string{"PEXPIRE", l.key("progress"), decimal(l.keyLifetimeMs(0))})
 		}
 	}
-	r, err := tx.request(c.client, further...)
+	r, err := tx.job.commitRequest(context.Background(), further...)
 	if err != nil {
 		return err
 	}
@@ -69,7 +71,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		}
 		return replies, err
 	}
-	replies, err := c.untilRoom(context.Background(), l, r, l.ctx.Err, exec)
+	_, err = c.untilRoom(context.Background(), l, r, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case l.rejectionForShards(err) != nil:
 		return l.rejectionForShards(err)
@@ -80,8 +82,8 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return c.commit(l, tx, result, false, pending)
 	// The handler's own commands may answer another message, so only a refusal of the ACK counts.
 	case cause == CauseDeliveryEnded && command > tx.commandCount():
-		if r.mayHaveRun && c.mayHaveCommitted(l) {
-			return nil
+		if r.mayHaveRun {
+			return c.findOutcome(l)
 		}
 		return notCommitted(errDeliveryEnded)
 	case errors.Is(err, ErrTooLarge) && result != "":
@@ -91,34 +93,41 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	case lacksRoom(err):
 		return withoutRoom(err)
 	case isTransient(err), err == ErrClosed:
+		if r.mayHaveRun {
+			err = fmt.Errorf("%w: %s", errCommitInDoubt, detail(err))
+		}
 		return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: time.Second, Warning: "a job may run again"}
 	}
-	tx.checkPublished(replies)
 	return err
 }
 
-// mayHaveCommitted returns false if the cluster still has the job, or if its history shows another end.
-// Errors decide nothing, because a cluster may have no history, and a user may lack the right to read.
-func (c *committer) mayHaveCommitted(l *jobLease) bool {
+// findOutcome follows a commit whose reply was lost, and whose delivery has ended. It returns nil only
+// if the history shows that this delivery has committed.
+func (c *committer) findOutcome(l *jobLease) error {
+	unknown := &rules.Outcome{Kind: rules.Lost, Err: errCommitInDoubt, Warning: "the outcome of a job is unknown"}
 	if l.isDeadLetter() {
-		return true
+		return unknown
 	}
 	ctx, id := context.Background(), decimal(l.row.Int("first_id"))
 	job, err := c.client.send(ctx, read("QGET", l.topic, id, "MAXBODY", "0"))
 	if err != nil {
-		return true
+		return unknown
 	}
 	for _, row := range wire.As[[]any](wire.As[wire.Map](job).Get("groups")) {
 		if wire.As[wire.Map](row).Text("group") == l.groupName() {
-			return false
+			return notCommitted(errDeliveryEnded)
 		}
 	}
 	for event, err := range c.client.events(ctx, l.topic, "JOB", id, "MAXBODY", "0") {
-		if err == nil && event.Group == l.groupName() {
-			return event.Outcome == OutcomeDone && event.Attempt == int(l.row.Int("attempt"))
+		if err != nil || event.Group != l.groupName() {
+			continue
 		}
+		if event.Outcome == OutcomeDone && event.Attempt == int(l.row.Int("attempt")) {
+			return nil
+		}
+		return notCommitted(errDeliveryEnded)
 	}
-	return true
+	return unknown
 }
 
 func (c *committer) ackWith(l *jobLease, result string) []string {

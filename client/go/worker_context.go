@@ -3,29 +3,26 @@ package quorate
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
-// workerContext is what the deliveries of a running worker share.
+// workerContext is what the deliveries of one handler in a run share.
 type workerContext struct {
-	WorkOptions
+	HandlerOptions
 	source
 	client *Client
 	task   *topicSetup     // It is nil for a plain topic.
 	values context.Context // The parent of each handler's context. It does not end at a stop.
 	// handler returns the result to store, or "".
 	handler    func(context.Context, *Delivery, []byte) (string, error)
-	report     func(slotEvent)
+	supply     *supply
 	stopping   <-chan struct{}
 	requests   *group // The goroutines that talk to the cluster. A stop waits for them.
 	committer  committer
 	entryCache *entryCache
 	tickers    []*ticker
-	pending    *pendingResults                // It is nil outside an app.
-	appLocks   *appLocks                      // It is nil outside an app.
-	lockWait   time.Duration                  // Only an app sets it.
+	pending    *pendingResults
 	onOutcome  func(*Delivery, rules.Outcome) // It may be nil.
 	woken      sync.Map                       // The ids of the jobs that Delivery.wake has made ready.
 	warned     sync.Map                       // The texts of warnOnce.
@@ -40,6 +37,8 @@ func (w *workerContext) joinRun(ctx context.Context, requests *group, cache *ent
 	w.committer = committer{client: w.client, stopping: w.stopping, resultsInHistory: w.ResultsInHistory}
 	w.committer.hasBatches = w.Concurrency >= batchingSlotsMin
 }
+
+func (w *workerContext) report(event slotEvent) { w.supply.slots.report(event) }
 
 // warnOnce reports a mistake in the handler's code, which each job would repeat.
 func (w *workerContext) warnOnce(text string, args ...any) {

@@ -23,7 +23,8 @@ const (
 
 var errGoexit = errors.New("the handler has called runtime.Goexit")
 
-func startDelivery(w *workerContext, m message, now time.Time) *Delivery {
+// newDelivery starts nothing.
+func newDelivery(w *workerContext, m message) *Delivery {
 	d := &Delivery{
 		Topic:    w.topic,
 		ID:       m.row.Int("first_id"),
@@ -43,16 +44,24 @@ func startDelivery(w *workerContext, m message, now time.Time) *Delivery {
 	delete(d.Headers, identityHeader)
 	d.ScheduledAt = scheduledTimeIn(d.Headers)
 	delete(d.Headers, scheduledHeader)
-	if w.task != nil && m.row.Int("steps") > 0 && !l.isDeadLetter() {
+	if m.row.Int("steps") > 0 && !l.isDeadLetter() {
 		d.replay = &replay{joined: map[string]bool{}}
 	}
 	d.tx.job, d.guard.lease, d.locks.lease, d.progress.lease = d, l, l, l
-	_, d.wasWoken = w.woken.LoadAndDelete(d.ID)
+	if degree := m.row.Int("suspect"); degree > 0 {
+		d.suspect = &suspect{job: d, hasLimit: degree == 1}
+	}
 	if !l.isDeadLetter() {
 		d.LastAttempt = int64(d.Failures+1) >= m.row.Int("max_deliver")
 	} else if m.row.Get("topic") != nil {
 		d.DeadLetter = &DeadLetter{Topic: m.row.Text("topic"), Group: m.row.Text("group"), Reason: m.row.Text("reason")}
 	}
+	return d
+}
+
+func (d *Delivery) start(m message, now time.Time) {
+	w, l := d.worker, &d.lease
+	_, d.wasWoken = w.woken.LoadAndDelete(d.ID)
 	// Leases stand still in an election, and the cluster checks each commit. So a short lease is trusted longer.
 	l.lease = lease{client: w.client, ttl: w.Lease, trusted: max(w.Lease, patience), renewal: l.extend, lost: ErrJobLost}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithValue(w.values, jobKey{}, d))
@@ -66,8 +75,10 @@ func startDelivery(w *workerContext, m message, now time.Time) *Delivery {
 			d.giveUp(handlerEnd{err: err, loss: fmt.Errorf("%w: %w: %w", ErrJobLost, err, context.DeadlineExceeded)})
 		})
 	}
+	if d.suspect != nil {
+		d.limit.pause()
+	}
 	w.client.handlers.start(func() { d.runHandler(m.body()) })
-	return d
 }
 
 // handlerEnd says how a handler has ended, or why the worker gives it up.
@@ -89,6 +100,14 @@ func (d *Delivery) runHandler(body []byte) {
 			d.answer(end)
 		}
 	}()
+	if d.suspect != nil {
+		d.suspect.getAlone(w.stopping)
+		if isClosed(w.stopping) || d.lease.ctx.Err() != nil {
+			end.err = outcome(rules.Returned, errors.New("the job has not started"))
+			return
+		}
+		d.limit.resume()
+	}
 	var result string
 	err := aroundHandle(d.lease.ctx, w.client.options.Hooks, d, func(ctx context.Context) (err error) {
 		d.lease.fromHooks.Store(&ctx)
@@ -148,7 +167,7 @@ func (d *Delivery) answer(end handlerEnd) {
 		d.report(end.loss)
 	case err == nil:
 		d.hasSucceeded.Store(true)
-		if end.result != "" || d.tx.length() != 0 {
+		if end.result != "" || d.tx.length() != 0 || d.needsReplyToAck() {
 			o.Kind = rules.Committed
 			pending := d.tryCommitWithoutSlot(end.result)
 			if pending != nil {
@@ -170,11 +189,18 @@ func (d *Delivery) answer(end handlerEnd) {
 	d.worker.report(slotEvent{job: d, isOver: true, needsAck: o.Kind == rules.Done, isOverrun: isGivenUp && !end.loops})
 }
 
-// tryCommitWithoutSlot returns nil unless the job of an app has a mere result. The next job could depend on other
+// needsReplyToAck reports whether the job cannot share an ACK that is sent after its end.
+func (d *Delivery) needsReplyToAck() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.suspect != nil || len(d.listeners) > 0
+}
+
+// tryCommitWithoutSlot returns nil unless the job has a mere result. The next job could depend on other
 // writes, or on locks. A job that a crash of the next job could kill keeps its slot too.
 func (d *Delivery) tryCommitWithoutSlot(result string) *pendingResult {
 	w := d.worker
-	if w.pending == nil || d.tx.length() != 0 || len(d.locks.held()) > 0 || d.lease.isAtRiskInCrash() {
+	if d.suspect != nil || d.tx.length() != 0 || len(d.locks.held()) > 0 || d.lease.isAtRiskInCrash() {
 		return nil
 	}
 	sizeBytes := len(result) + len(message{row: d.lease.row}.body())
@@ -190,14 +216,15 @@ func (d *Delivery) finish(o rules.Outcome) {
 	if d.worker.onOutcome != nil {
 		d.worker.onOutcome(d, o)
 	}
-	// A single worker logs each failure as an error, and alerts may rely on that.
-	if isInApp := d.worker.pending != nil; d.isError(o) || (o.IsFailure() && !isInApp) {
+	if d.isError(o) {
 		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", d.failureFields(o)...)
 	} else if o.IsFailure() {
 		l.log().WarnContext(l.logContext(), "quorate: a job has failed", d.failureFields(o)...)
 	} else if o.Warning != "" {
 		l.log().WarnContext(l.logContext(), "quorate: "+o.Warning, "error", o.Err)
 	}
+	// A NACK clears the crashes of a job that is alone. That is right only if its handler has come to an end.
+	d.suspect.endDeclaration(o.IsInterruption())
 	if nack := rules.NackFor(o, d.Attempt, o.IsFailure() && l.isAmongDeadLetters(), rand.Float64()); nack != nil {
 		if err := l.client.nack(l.source, l.row, *nack); err != nil {
 			l.log().WarnContext(l.logContext(), "quorate: cannot return a job, so it waits until its lease expires", "error", err)
@@ -273,7 +300,7 @@ func (d *Delivery) admit() error {
 	if err == nil {
 		return nil
 	}
-	d.warnIfLate("a call")
+	_ = d.checkNotLate("a call")
 	if d.refusals.Load() < refusalsMax {
 		isFirst := d.isRefusing.CompareAndSwap(false, true)
 		if time.Sleep(refusalPause); !isFirst {

@@ -13,7 +13,11 @@ import (
 	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
-const reasonBytesMax = 4096
+const (
+	reasonBytesMax = 4096
+	// A program of the handler can die of a SIGTERM so long before this process has acted on its own.
+	stopMayFollowWithin = 250 * time.Millisecond
+)
 
 type postponement struct{ error }
 
@@ -76,11 +80,22 @@ func (d *Delivery) outcomeOf(err error) rules.Outcome {
 		o = *withoutRoom(refusal)
 	case d.locks.explains(err):
 		o.Kind, o.Warning = rules.LockLost, "a job will run again"
+	case isEndOfProgram(err):
+		sleep(d.worker.supply.slots.ctx, stopMayFollowWithin)
+	}
+	if o.Kind == rules.Failed && isClosed(d.worker.stopping) { // The stop may be its cause.
+		o.Kind, o.Warning = rules.Returned, "a job will run again"
 	}
 	if o.Err = err; o.IsFailure() {
 		o.Reason = reasonOf(err)
 	}
 	return o
+}
+
+// isEndOfProgram looks for the texts of exec.ExitError, because handlers often wrap it with %v.
+func isEndOfProgram(err error) bool {
+	text := err.Error()
+	return strings.Contains(text, "signal: ") || strings.Contains(text, "exit status ")
 }
 
 // isError reports whether the job has failed with an unexpected error, or dies without the application's Reject.

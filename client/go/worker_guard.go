@@ -33,6 +33,11 @@ func (g *callGuard) reject(format string, args ...any) error {
 	return g.decide(rejection(fmt.Errorf(format, args...)))
 }
 
+// fail is for an error that a later delivery may not have, as after a deploy.
+func (g *callGuard) fail(format string, args ...any) error {
+	return g.decide(outcome(rules.Failed, fmt.Errorf(format, args...)))
+}
+
 // overrule suspends the job because of what the cluster has done.
 func (g *callGuard) overrule(kind rules.Kind, why string) error {
 	g.mu.Lock()

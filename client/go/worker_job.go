@@ -43,13 +43,16 @@ type Delivery struct {
 	tx           Tx
 	locks        jobLocks
 	progress     progress
-	replay       *replay                   // It is nil unless the job of a task has entries.
+	replay       *replay // It is nil unless the job has entries.
+	suspect      *suspect
+	isCounted    bool                      // By process, whose mutex guards this.
 	steps        atomic.Pointer[stepCalls] // Most jobs have none, so the first call creates them.
 	limit        countdown
 	stopWatching func() bool // Ends the watch for the loss of the connection.
 	wasWoken     bool        // See Delivery.wake.
 	hasReturned  atomic.Bool
-	hasSucceeded atomic.Bool  // The handler has returned nil, and no late call was reported yet.
+	hasSucceeded atomic.Bool  // The handler has returned nil.
+	hasWarned    atomic.Bool  // Of a late call.
 	refusals     atomic.Int64 // The calls after the end of the delivery.
 	isRefusing   atomic.Bool  // A refused call is in its pause.
 
@@ -69,6 +72,14 @@ type jobKey struct{}
 
 func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(jobKey{})) }
 
+// jobIn returns nil for the job of another client, which may have another cluster, and after the end of the handler.
+func (c *Client) jobIn(ctx context.Context) *Delivery {
+	if job := jobIn(ctx); job != nil && job.worker.client == c && !job.hasReturned.Load() {
+		return job
+	}
+	return nil
+}
+
 var errNoWorker = invalid("the job was not delivered by a worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
 
 // Client returns the client that runs the job, so that a handler needs no global one.
@@ -85,9 +96,8 @@ func (d *Delivery) Tx() *Tx { return &d.tx }
 // It gets nil if the job is done. Otherwise it gets the error: that of the handler, of the commit, or
 // [ErrJobLost]. A worker that dies calls nothing, so work that must follow belongs into [Delivery.Tx].
 //
-// If the connection breaks during the commit, the function can get nil although this delivery has not
-// committed: for a removed job, or twice for one job. The transaction still commits at most once, so
-// publish a message in it for an effect that must follow the commit.
+// If the connection breaks during the commit, and the worker cannot find out whether that has taken effect,
+// the error matches [ErrInDoubt]. The transaction still commits at most once.
 func (d *Delivery) OnOutcome(listener func(err error)) {
 	d.mu.Lock()
 	d.listeners = append(d.listeners, listener)
@@ -103,6 +113,7 @@ func (d *Delivery) OnOutcome(listener func(err error)) {
 // [ErrUnavailable] or the loss of the lock, the job runs again without a failure.
 // With several shards, the name needs the topic's {tag}.
 //
+// After 10 s in the line, the job lends its slot to the app's other handlers. It takes one again before it goes on.
 // Unless ctx has a deadline, [HandlerOptions.LockWait] limits the wait, and the error is then [ErrSuspended].
 //
 // The lock needs no [Lock.Unlock]. Its TTL is the worker's Lease.
@@ -141,12 +152,12 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 //
 // The value lasts as long as the job, and then for its [PublishOptions.ResultTTL].
 //
-// While the handler of a task repeats stored calls, only its last report is written.
+// While the handler repeats stored calls, only its last report is written.
 func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if d.worker == nil {
 		return errNoWorker
 	}
-	text, err := d.lease.codec().encodeJSON(subject{use: asProgress}, value)
+	text, err := encodeJSON(subject{use: asProgress}, value)
 	if err != nil {
 		return err
 	}
@@ -163,8 +174,8 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 // has no second effect there. It is the same in each attempt, in each language, and after a retry of
 // the dead letter or the restore of this job. It differs for each other job, group, label and cluster.
 //
-// A job that this one spawns or publishes can be a new job after a restore. So make its key here, and
-// pass that in its body. The child of a task of [DefineTask] does not need that.
+// The keys of a child, and of a job from [Delivery.Tx], follow from this job. So they also stay the same if
+// this job publishes it again after a restore.
 func (d *Delivery) IdempotencyKey(label string) (string, error) {
 	if d == nil || d.worker == nil {
 		return "", errNoWorker

@@ -20,11 +20,11 @@ type jobLease struct {
 	headers   map[string]string
 	receipt   string
 	task      *topicSetup                     // It is nil for a plain topic.
-	identity  string                          // The header that a task gives to its child, or "".
+	identity  string                          // The header that its parent has given the job, or "".
 	fromHooks atomic.Pointer[context.Context] // What the hooks have given the handler.
 }
 
-func (l *jobLease) codec() codec { return codec{l.client, l.task != nil} }
+func (l *jobLease) codec() codec { return codec{isTask: l.task != nil} }
 
 // identityParts name the job among those of all clusters.
 func (l *jobLease) identityParts() []string {
@@ -38,6 +38,11 @@ func (l *jobLease) childIdentity(name string) string {
 	return idempotencyKey("child", cmp.Or(l.identity, idempotencyKey(l.identityParts()...)), name)
 }
 
+// followUpIdentity is that of a job in a transaction. The number counts the earlier ones with this topic and name.
+func (l *jobLease) followUpIdentity(step, topic, name string, number int) string {
+	return idempotencyKey("follow-up", idempotencyKey(append(l.identityParts(), "")...), step, topic, name, decimal(number))
+}
+
 // keyLifetimeMs is that of a result or of the progress. A task keeps it short if an event has the result.
 func (l *jobLease) keyLifetimeMs(resultBytes int) int64 {
 	switch {
@@ -49,9 +54,9 @@ func (l *jobLease) keyLifetimeMs(resultBytes int) int64 {
 	return l.task.keep.Milliseconds()
 }
 
-// rejectionForShards returns nil unless the commit of a task has names of several shards. No retry could help it.
+// rejectionForShards returns nil unless a commit has names of several shards. No retry could help it.
 func (l *jobLease) rejectionForShards(err error) error {
-	if err == nil || l.task == nil || codeOf(err) != "CROSSSLOT" {
+	if err == nil || codeOf(err) != "CROSSSLOT" {
 		return nil
 	}
 	return rejection(fmt.Errorf("%w; put {%s} into each name of the job's transaction", err, wire.Tag(l.topic)))

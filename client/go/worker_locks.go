@@ -44,7 +44,7 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, d *Delivery) (*Lock,
 		}
 		return held, nil
 	}
-	if err := j.checkShard(ctx, q.name); j.lease.task != nil && errors.Is(err, ErrInvalid) {
+	if err := j.checkShard(ctx, q.name); errors.Is(err, ErrInvalid) {
 		return nil, guard.decide(rejection(err))
 	} else if err != nil {
 		return nil, err
@@ -75,17 +75,20 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, d *Delivery) (*Lock,
 	return lock, nil
 }
 
-// waitForLock leaves the wait to the app, unless the call has its own: that of TryLock, or a deadline.
+// waitForLock applies LockWait, unless the call has a limit of its own: that of TryLock, or a deadline.
 func (d *Delivery) waitForLock(ctx context.Context, q lockRequest) (*Lock, error) {
-	_, hasDeadline := ctx.Deadline()
-	if d.worker.appLocks == nil || q.wait == 0 || hasDeadline {
-		return d.locks.waitForLock(ctx, q)
+	if q.wait == 0 {
+		return d.locks.waitInLine(ctx, q)
 	}
-	return d.worker.appLocks.take(ctx, d, q)
+	defer d.worker.supply.slots.lendDuringWait(d)()
+	if _, hasDeadline := ctx.Deadline(); hasDeadline || d.worker.LockWait == 0 {
+		return d.locks.waitInLine(ctx, q)
+	}
+	return d.waitWithinLockWait(ctx, q)
 }
 
-// waitForLock ends with the delivery, also if ctx does not come from the handler's context.
-func (j *jobLocks) waitForLock(ctx context.Context, q lockRequest) (*Lock, error) {
+// waitInLine ends with the delivery, also if ctx does not come from the handler's context.
+func (j *jobLocks) waitInLine(ctx context.Context, q lockRequest) (*Lock, error) {
 	waiting, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stop := context.AfterFunc(j.lease.ctx, func() { cancel(context.Cause(j.lease.ctx)) })

@@ -1,15 +1,101 @@
 package quorate
 
-// Warnings of likely mistakes in a handler. A correct program can do the same, so none is an error.
+// Mistakes in a handler. One that would commit a wrong result makes the job a dead letter first.
 
-import "cmp"
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+)
 
-// warnIfLate reports the first use of a job after its commit, which would be lost silently.
-func (d *Delivery) warnIfLate(what string) {
-	if d.hasSucceeded.CompareAndSwap(true, false) {
-		d.lease.log().WarnContext(d.lease.logContext(), "quorate: "+what+" came after the handler had returned, and has no effect; "+
-			"wait for each goroutine that uses the job")
+// locksOfHandlers maps each held lock of Client.Lock that a handler has taken to the value of handlerOf.
+var locksOfHandlers sync.Map
+
+// handlerOf returns the job of the caller. If its handler passes another context, it returns the name of the
+// goroutine instead. Outside of handlers, it returns nil.
+func handlerOf(ctx context.Context) any {
+	if job := jobIn(ctx); job != nil {
+		return job
 	}
+	if process.hasJobs() && isOnHandlersGoroutine() {
+		return goroutineName()
+	}
+	return nil
+}
+
+func goroutineName() string {
+	var stack [32]byte // It begins like "goroutine 17 [running]".
+	name, _, _ := bytes.Cut(stack[:runtime.Stack(stack[:], false)], []byte("["))
+	return string(name)
+}
+
+// addClientLocks adds those that the handler holds now.
+func (d *Delivery) addClientLocks(locks []*Lock) []*Lock {
+	var goroutine string
+	for lock, taker := range locksOfHandlers.Range {
+		if _, isGoroutine := taker.(string); isGoroutine && goroutine == "" {
+			goroutine = goroutineName()
+		}
+		if (taker == d || taker == goroutine) && !slices.Contains(locks, lock.(*Lock)) {
+			locks = append(locks, lock.(*Lock))
+		}
+	}
+	return locks
+}
+
+// checkReleased takes the locks of the client under which a transaction was written.
+func (d *Delivery) checkReleased(locks []*Lock) error {
+	for _, lock := range locks {
+		if lock.isReleased.Load() {
+			return d.guard.reject("job.Tx was written under the lock %q, which was released before the commit; "+
+				"take it with job.Lock, which holds it until then", lock.name)
+		}
+	}
+	return nil
+}
+
+// isOwnTopic reports whether the job holds its name in this topic. A dead letter does so where it has died.
+func (d *Delivery) isOwnTopic(topic string) bool {
+	return topic == cmp.Or(orZero(d.DeadLetter).Topic, d.lease.topic)
+}
+
+// checkOwnName rejects the job if a transaction would publish it again. Its chain of jobs would end there.
+func (d *Delivery) checkOwnName(ctx context.Context, words []string) error {
+	if !isPub(words) || !d.isOwnTopic(words[1]) {
+		return nil
+	}
+	name, own := cmp.Or(pubOption(words, "NAME"), pubOption(words, "ID")), d.lease.row.Text("name")
+	isOwn := name != "" && name == own
+	if name != "" && own == "" && pubOption(words, "ID") != "" { // A delivery does not show the ID of its job.
+		id, _ := call[int64](ctx, d.worker.client, read("QFIND", words[1], name))
+		isOwn = id == d.lease.row.Int("first_id")
+	}
+	if isOwn {
+		return d.rejectOwnName(name)
+	}
+	return nil
+}
+
+func (d *Delivery) rejectOwnName(name string) error {
+	return d.guard.reject("the job publishes a job with its own name %q, which would be dropped as a duplicate; "+
+		"give each successor a name of its own, for example with a sequence number", name)
+}
+
+// checkNotLate refuses a use of the job after its handler has returned. Most calls of a transaction cannot
+// return that error, so the first one is logged.
+func (d *Delivery) checkNotLate(what string) error {
+	if !d.hasSucceeded.Load() {
+		return nil
+	}
+	err := fmt.Errorf("%s came after the handler had returned, and has no effect; wait for each goroutine that uses the job", what)
+	if !d.hasWarned.Swap(true) {
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: "+err.Error())
+	}
+	return invalid("%w", err)
 }
 
 // checkUnsent reports a job that may wait for the answer to a request that it has not sent.
@@ -21,20 +107,4 @@ func (d *Delivery) checkUnsent(wait error) {
 			"return nil, topic.PublishTx(ctx, job.Tx(), body, nil) })"
 		d.worker.warnOnce(text, "job", d.ID, "wait", detail(wait), "message_for", topic)
 	}
-}
-
-// checkOwnName takes the reply to a PUB of the handler, and reports a chain of jobs that ends here.
-func (d *Delivery) checkOwnName(topic string, id int64) {
-	// A dead letter holds its name in the topic where it has died.
-	if id == d.ID && topic == cmp.Or(orZero(d.DeadLetter).Topic, d.Topic) {
-		const text = "a job publishes a job with its own name, which is a duplicate, so nothing is stored. " +
-			"Give each successor a unique name, for example with a sequence number"
-		d.worker.warnOnce(text, "job", d.ID, "name", d.Name)
-	}
-}
-
-// warnOfDroppedMessage logs each loss, because a handler does not see the replies to its commit.
-func (d *Delivery) warnOfDroppedMessage(topic, id string) {
-	d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job has committed, but its message is dropped, because the receiver is gone or has "+
-		"closed its inbox. If the message must arrive, submit a job that sends it", "message_for", topic, "receiver", id)
 }

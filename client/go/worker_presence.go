@@ -15,24 +15,25 @@ const (
 )
 
 // A presence tells the cluster with QSERVE that a run serves its topics, so that it is listed while it
-// is full. No job depends on this, so nothing waits for it, and no refusal is reported.
+// is full. Its withdrawal announces the stop, after which a kill counts against no job. Nothing waits
+// for a presence, and no refusal is reported.
 //
 // It uses the connection directly, because Client.send would repeat a refused request, and check the node.
 type presence struct {
-	name      string
-	slots     int
-	conn      *conn
-	announced map[source]bool // The topics that conn may serve.
+	name  string
+	slots int
+	conn  *conn
 }
 
-// keepPresence returns as soon as ctx has ended.
-func (c *Client) keepPresence(ctx context.Context, sources []source, slots int) {
+// keepPresence withdraws when ctx ends. It repeats a refused withdrawal until working ends.
+func (c *Client) keepPresence(ctx, working context.Context, sources []source, slots int) {
 	name := c.takeRunName()
 	defer c.runNames.Delete(name)
 	for ctx.Err() == nil {
 		if cn, err := c.connection(ctx, &request{}, c.pool.first(c, jobLane)); err == nil {
-			p := presence{name: name, slots: slots, conn: cn, announced: map[source]bool{}}
+			p := presence{name: name, slots: slots, conn: cn}
 			p.keep(ctx, sources)
+			p.withdraw(working, sources)
 		}
 		sleep(ctx, jitter(tick))
 	}
@@ -63,8 +64,15 @@ func (p *presence) keep(ctx context.Context, missing []source) {
 		}
 	}
 	<-ctx.Done()
-	for from := range p.announced {
-		p.send(from, 0) // A connection that has ended sends nothing.
+}
+
+// withdraw also covers the topics that were not announced yet, because the run may have their jobs.
+func (p *presence) withdraw(ctx context.Context, left []source) {
+	for refusals := 0; len(left) > 0 && p.conn.isAlive(); refusals++ {
+		left, _ = p.sendAll(ctx, left, 0)
+		if len(left) > 0 && !sleep(ctx, backoff(refusals)) {
+			return
+		}
 	}
 }
 
@@ -73,28 +81,35 @@ func (p *presence) round(ctx context.Context, missing []source) (refused []sourc
 	for count := 1; len(missing) > 0 && ctx.Err() == nil; count = presenceBatchRequests {
 		batch := missing[:min(count, len(missing))]
 		missing = missing[len(batch):]
-		exchanges := make([]*exchange, len(batch))
-		for at, from := range batch {
-			p.announced[from] = true
-			exchanges[at] = p.send(from, p.slots)
+		again, isFinal := p.sendAll(ctx, batch, p.slots)
+		if isFinal {
+			return nil
 		}
-		for at, x := range exchanges {
-			switch {
-			case !await(ctx, x.done):
-				return nil
-			case refusalWillLast(x.err):
-				delete(p.announced, batch[at])
-				return nil
-			case x.err != nil:
-				refused = append(refused, batch[at])
-			}
-		}
+		refused = append(refused, again...)
 	}
 	return refused
 }
 
-func (p *presence) send(from source, slots int) *exchange {
-	return p.conn.command(from.command("QSERVE", p.name, decimal(slots))...)
+// sendAll returns the topics whose refusal may pass, and whether another refusal will last.
+func (p *presence) sendAll(ctx context.Context, sources []source, slots int) (refused []source, isFinal bool) {
+	exchanges := make([]*exchange, len(sources))
+	for at, from := range sources {
+		if slots == 0 && p.name != workerName() { // The stop covers only the leases with this name, and FETCH gives it.
+			p.conn.command(from.command("QSERVE", workerName(), "0")...)
+		}
+		exchanges[at] = p.conn.command(from.command("QSERVE", p.name, decimal(slots))...)
+	}
+	for at, x := range exchanges {
+		switch {
+		case !await(ctx, x.done):
+			return nil, true
+		case refusalWillLast(x.err):
+			isFinal = true
+		case x.err != nil:
+			refused = append(refused, sources[at])
+		}
+	}
+	return refused, isFinal
 }
 
 // refusalWillLast is true for a refusal that no repetition ends, such as that of a missing right.

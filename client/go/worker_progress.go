@@ -49,7 +49,7 @@ func (p *progress) write(ctx context.Context, stored string) error {
 	p.isWritten.Store(true)
 	set := p.lease.boundToJob("SET", p.lease.key("progress"), stored, "PX", decimal(p.lease.keyLifetimeMs(0)))
 	// With EXTEND, the request does nothing after the end of the delivery.
-	r, _ := new(Tx).request(c, set, p.lease.extend())
+	r, _ := new(Tx).request(set, p.lease.extend())
 	r.reportsFullDisk = true
 	return c.execOwn(ctx, r)
 }

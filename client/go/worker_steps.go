@@ -36,7 +36,7 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 			return nil, s.guard.reject("the function of the step %q is nil", name)
 		}
 		return s.step(ctx, name, func(ctx context.Context) (string, error) {
-			if err := checkType[R](job.lease.codec(), subject{asStep, name}); err != nil {
+			if err := checkType[R](job.lease.client, subject{asStep, name}); err != nil {
 				return "", s.guard.reject("cannot encode the value of the step %q: %w", name, err)
 			}
 			value, err := work(ctx)
@@ -92,14 +92,24 @@ func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, b
 }
 
 // SpawnMany is like [Task.Spawn] for each body, but needs few commits. With the name "photo", the
-// children are "photo 0", "photo 1" and so on. So each delivery must pass the bodies in the same order.
+// children are "photo 0", "photo 1" and so on.
+//
+// A later delivery may pass the bodies in another order, or more or fewer: each gets the child with its body. If no
+// body has such a child, they go by position. If only some bodies were replaced, the delivery fails.
 //
 // If a name or a body is wrong, or the children exceed a limit of their parent, none is published. After
 // another error, some may be, and the next delivery publishes the others. Their hooks run at the same time.
 func (t *Task[T, R]) SpawnMany(ctx context.Context, parent *Delivery, name string, bodies []T, options *PublishOptions) (Children[R], error) {
-	names := make([]string, len(bodies))
-	for number := range names {
-		names[number] = name + " " + decimal(number)
+	var names []string
+	// A join of no child only loads the entries.
+	err := parent.callSteps(ctx, rules.Join, nil, func(s *stepCalls) (err error) {
+		names, err = s.nameChildren(name, len(bodies), func(at int) (string, error) {
+			return encodeBody(t.codec(), subject{use: asBody}, bodies[at])
+		})
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
 	return t.spawn(ctx, parent, names, bodies, orZero(options))
 }
@@ -116,7 +126,7 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 				return outgoing{}, invalid("the child %q has the option Unique; leave it out, or use SubmitTx for a job that is not a child", names[at])
 			}
 			message, err := t.outgoing(bodies[at], o)
-			if err != nil || parent.lease.task == nil {
+			if err != nil {
 				return message, err
 			}
 			message.headers[identityHeader] = parent.lease.childIdentity(names[at])
@@ -196,18 +206,17 @@ func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 }
 
 func decodeEntry[R any](job *Delivery, name string, stored []byte, isOfTask bool) (R, error) {
-	c := codec{job.lease.client, isOfTask || job.lease.task != nil}
-	value, err := decodeResult[R](c, bytes.Clone(stored))
-	return value, unreadableEntry(job, c, name, err)
+	value, err := decodeResult[R](codec{isTask: isOfTask || job.lease.task != nil}, bytes.Clone(stored))
+	return value, unreadableEntry(job, name, err)
 }
 
-// unreadableEntry ends the delivery of a task if a value does not fit its type. If the handler could catch that
+// unreadableEntry ends the delivery if a value does not fit its type. If the handler could catch that
 // error, it would undo work that a newer worker can go on with.
-func unreadableEntry(job *Delivery, c codec, name string, err error) error {
-	if err == nil || !c.isTask {
-		return err
+func unreadableEntry(job *Delivery, name string, err error) error {
+	if err == nil {
+		return nil
 	}
-	return job.guard.decide(outcome(rules.Failed, fmt.Errorf("cannot read the value of %q: %w", name, err)))
+	return job.guard.fail("cannot read the value of %q: %w", name, err)
 }
 
 // valueOf makes a call. With isOfTask, its value is that of a task even if the job is none.
@@ -228,11 +237,7 @@ func valueOf[R any](
 // advance. It returns false if the name has a value already or its time is over, and [ErrNotFound] if
 // the job is done or gone.
 func (h *Handle[R]) Signal(ctx context.Context, name string, value any) (bool, error) {
-	encoded, err := encodeSignal(name, value)
-	if err != nil {
-		return false, err
-	}
-	stored, err := encoded.storedBy(h.codec())
+	stored, err := encodeSignal(name, value)
 	if err != nil {
 		return false, err
 	}
@@ -258,9 +263,9 @@ func (h *Handle[R]) signal(ctx context.Context, args ...string) (bool, error) {
 
 // Signal is like [Handle.Signal]. Its reply is 1, 0 if it is too late, or nil if the job is gone.
 func (tx *Tx) Signal(topic string, id int64, name string, value any) {
-	if encoded, err := encodeSignal(name, value); err != nil {
+	if stored, err := encodeSignal(name, value); err != nil {
 		tx.fail(err)
 	} else {
-		tx.addCommand(txCommand{words: []string{"QSIGNAL", topic, decimal(id), name}, signal: &encoded})
+		tx.add("QSIGNAL", topic, decimal(id), name, stored)
 	}
 }

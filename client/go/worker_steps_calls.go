@@ -114,6 +114,9 @@ func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []strin
 	case isClosed(s.stopping):
 		return s.guard.decide(suspension(rules.Returned, "the worker stops"))
 	}
+	if err := s.checkUnchanged(kind, names); err != nil {
+		return err
+	}
 	if kind == receiveCall || kind == closeCall {
 		kind = rules.Wait
 	}
@@ -134,7 +137,7 @@ func (s *stepCalls) step(ctx context.Context, name string, work func(context.Con
 		return s.valueOfStep(name)
 	}
 	d := s.job
-	defer d.tx.setAside()()
+	defer d.tx.setAside(name)()
 	defer d.locks.release()
 	err := s.store.prepare(ctx)
 	wasCancelled := isCancellation(ctx, err)

@@ -174,6 +174,15 @@ func (s *stepStore) prepare(ctx context.Context) error {
 	return s.guard.checkOpen()
 }
 
+// storeCaughtChildren follows a handler that has succeeded. Otherwise a retry of all dead letters would run
+// a child whose failure the handler has dealt with.
+func (s *stepStore) storeCaughtChildren(ctx context.Context) error {
+	if slices.ContainsFunc(s.unstoredFailures(), func(f failure) bool { return s.has(rules.Spawn, f.name) }) {
+		return s.prepare(ctx)
+	}
+	return nil
+}
+
 func (s *stepStore) committedAfterAll() error {
 	return s.guard.overrule(rules.Returned, "the step has committed after all")
 }
@@ -203,13 +212,12 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 		return s.store(ctx, late, name, stored)
 	}
 	// QSTEP makes the transaction strict.
-	r, err := tx.request(s.lease.client, []string{"QSTEP", s.lease.topic, s.lease.receipt, name, stored})
+	r, err := tx.job.commitRequest(ctx, []string{"QSTEP", s.lease.topic, s.lease.receipt, name, stored})
 	if err != nil {
 		return err
 	}
 	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
 	reply, err := s.write(ctx, late, r)
-	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
 	case s.lease.rejectionForShards(err) != nil:
 		return s.guard.decide(s.lease.rejectionForShards(err))
@@ -285,7 +293,7 @@ func (s *stepStore) spawn(ctx context.Context, c *Client, child pendingSpawn) er
 			return s.deliveryEnded()
 		}
 		s.onStored()
-		s.entries.add(JobEntry{Kind: "child", Name: child.name, ID: wire.As[int64](reply)})
+		s.entries.add(JobEntry{Kind: "child", Name: child.name, ID: wire.As[int64](reply), bodyCRC: rules.BodyCRC(words[2]), hasCRC: true})
 		return nil
 	})
 }

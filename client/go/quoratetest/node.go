@@ -25,7 +25,7 @@ var started = regexp.MustCompile(`(?s)clients (127\.0\.0\.1:\d+).*the cluster ha
 const guard = `exec 3<&0; "$@" & node=$!; (read -r line <&3; kill -9 $node) & wait $node; kill $! 2>/dev/null; wait`
 
 // Client starts an empty node, and returns a client for it. Both end with the test. For a client
-// with options, such as ExactValues, connect to the URL of [Start].
+// with options, such as Hooks, connect to the URL of [Start].
 func Client(t testing.TB) *quorate.Client {
 	t.Helper()
 	client, err := quorate.Connect(context.Background(), Start(t), nil)

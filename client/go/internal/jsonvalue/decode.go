@@ -19,10 +19,10 @@ const (
 )
 
 // Decode is like json.Unmarshal, with two differences. An integer type also accepts a number such as
-// 3.0. And an `any` gets a json.Number for an integer that a float64 would change, or with isExact
-// for each large integer: otherwise a job could commit under another id than its publisher has sent.
+// 3.0. And an `any` gets a json.Number for each large integer:
+// otherwise a job could commit under another id than its publisher has sent.
 // All other numbers stay float64, because programs assert this type.
-func Decode(text []byte, into any, isExact bool) error {
+func Decode(text []byte, into any) error {
 	err := json.Unmarshal(text, into)
 	if err == nil && !hasManyDigits(text) {
 		return nil
@@ -33,13 +33,11 @@ func Decode(text []byte, into any, isExact bool) error {
 	}
 	decoded := target.Elem()
 	// An integer with more than 308 digits is an error for a float64, but not for a json.Number.
-	if (err == nil || isExact && !hasInfiniteFloat(text)) && !decodesItself(decoded.Type()) {
+	if (err == nil || !hasInfiniteFloat(text)) && !decodesItself(decoded.Type()) {
 		exact, decoder := reflect.New(decoded.Type()), json.NewDecoder(bytes.NewReader(text))
 		decoder.UseNumber()
-		if err = decoder.Decode(exact.Interface()); err == nil && isExact {
-			restoreIntegers(decoded, exact.Elem(), isLarge)
-		} else if err == nil {
-			restoreIntegers(decoded, exact.Elem(), changesAsFloat)
+		if err = decoder.Decode(exact.Interface()); err == nil {
+			restoreIntegers(decoded, exact.Elem())
 		}
 	}
 	if err == nil {
@@ -50,7 +48,7 @@ func Decode(text []byte, into any, isExact bool) error {
 		return err
 	}
 	decoded.SetZero()
-	return Decode(rewritten, into, isExact)
+	return Decode(rewritten, into)
 }
 
 // replaceNumbers takes valid JSON. The function gets each number without its sign.
@@ -132,9 +130,9 @@ func decodesItself(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]())
 }
 
-// restoreIntegers copies the chosen numbers from exact, which has the same JSON with each number as
+// restoreIntegers copies the large integers from exact, which has the same JSON with each number as
 // a json.Number.
-func restoreIntegers(decoded, exact reflect.Value, isChosen func(json.Number) bool) {
+func restoreIntegers(decoded, exact reflect.Value) {
 	if !decoded.IsValid() || !exact.IsValid() || decoded.Type() != exact.Type() || decodesItself(exact.Type()) {
 		return
 	}
@@ -143,21 +141,21 @@ func restoreIntegers(decoded, exact reflect.Value, isChosen func(json.Number) bo
 		if !decoded.CanSet() {
 			return
 		}
-		if number, ok := exact.Interface().(json.Number); ok && isChosen(number) {
+		if number, ok := exact.Interface().(json.Number); ok && isLarge(number) {
 			decoded.Set(exact)
 		} else {
-			restoreIntegers(decoded.Elem(), exact.Elem(), isChosen)
+			restoreIntegers(decoded.Elem(), exact.Elem())
 		}
 	case reflect.Pointer:
-		restoreIntegers(decoded.Elem(), exact.Elem(), isChosen)
+		restoreIntegers(decoded.Elem(), exact.Elem())
 	case reflect.Slice, reflect.Array:
 		for i := range min(decoded.Len(), exact.Len()) {
-			restoreIntegers(decoded.Index(i), exact.Index(i), isChosen)
+			restoreIntegers(decoded.Index(i), exact.Index(i))
 		}
 	case reflect.Struct:
 		for i := range exact.NumField() {
 			if field := exact.Type().Field(i); field.IsExported() || field.Anonymous {
-				restoreIntegers(decoded.Field(i), exact.Field(i), isChosen)
+				restoreIntegers(decoded.Field(i), exact.Field(i))
 			}
 		}
 	case reflect.Map:
@@ -166,7 +164,7 @@ func restoreIntegers(decoded, exact reflect.Value, isChosen func(json.Number) bo
 				// The value of a map cannot be changed in place.
 				value := reflect.New(stored.Type()).Elem()
 				value.Set(stored)
-				restoreIntegers(value, entry.Value(), isChosen)
+				restoreIntegers(value, entry.Value())
 				decoded.SetMapIndex(entry.Key(), value)
 			}
 		}

@@ -11,23 +11,25 @@ import (
 // Fields that JSON leaves out may form a cycle, so a copy ends at this depth.
 const copyDepthMax = 1000
 
-// Encode is like json.Marshal, but leaves the signs of HTML alone. With isExact, a large float gets an
-// exponent. encoding/json writes 1e20 with 21 digits, which an exact reader takes for an integer.
-func Encode(value any, isExact bool) ([]byte, error) {
+func marshal(value any) ([]byte, error) {
 	var buffer bytes.Buffer
 	encoder := json.NewEncoder(&buffer)
 	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(value); err != nil {
-		return nil, err
-	}
-	text := bytes.TrimSpace(buffer.Bytes())
-	if !isExact || !hasManyDigits(text) {
-		return text, nil
+	err := encoder.Encode(value)
+	return bytes.TrimSpace(buffer.Bytes()), err
+}
+
+// Encode is like json.Marshal, but leaves the signs of HTML alone, and gives a large float an
+// exponent. encoding/json writes 1e20 with 21 digits, which an exact reader takes for an integer.
+func Encode(value any) ([]byte, error) {
+	text, err := marshal(value)
+	if err != nil || !hasManyDigits(text) {
+		return text, err
 	}
 	// The large floats are the numbers that differ in the JSON of this copy.
 	shrunk := value
 	shrinkLargeFloats(reflect.ValueOf(&shrunk).Elem(), 0)
-	other, err := Encode(shrunk, false)
+	other, err := marshal(shrunk)
 	if err != nil {
 		return nil, err
 	}

@@ -16,15 +16,15 @@ import (
 	"time"
 )
 
-func lossOf(t *testing.T, value any, isExact bool) *Loss {
+func lossOf(t *testing.T, value any) *Loss {
 	t.Helper()
 	pointer := reflect.New(reflect.TypeOf(value))
 	pointer.Elem().Set(reflect.ValueOf(value))
-	text, err := Encode(pointer.Interface(), isExact)
+	text, err := Encode(pointer.Interface())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return FindLoss(pointer.Elem(), text, isExact)
+	return FindLoss(pointer.Elem(), text)
 }
 
 type (
@@ -68,10 +68,8 @@ func TestUsualValuesComeBackEqual(t *testing.T) {
 		[]any{1, uint64(math.MaxUint64), float32(0.1), 1e18, label("a"), []string{"a"}, map[label]int{"a": 1}, new(int),
 			(*int)(nil), []int(nil), json.Number("0.1"), json.RawMessage("[1]"), [1]int{1}},
 	} {
-		for _, isExact := range []bool{false, true} {
-			if loss := lossOf(t, value, isExact); loss != nil {
-				t.Errorf("%T: %v", value, loss)
-			}
+		if loss := lossOf(t, value); loss != nil {
+			t.Errorf("%T: %v", value, loss)
 		}
 	}
 }
@@ -97,7 +95,7 @@ func TestOnlyTheContentOfAUsedValueCounts(t *testing.T) {
 	}
 	guarded.once.Do(guarded.RLock)
 	for _, value := range []any{decoded, &message{Inner: []*message{decoded}}, map[string]*message{"a": decoded}, &guarded} {
-		if loss := lossOf(t, value, true); loss != nil {
+		if loss := lossOf(t, value); loss != nil {
 			t.Errorf("%T: %v", value, loss)
 		}
 	}
@@ -109,7 +107,7 @@ func TestOnlyTheContentOfAUsedValueCounts(t *testing.T) {
 		"extensionFields": &message{extensionFields: map[int32]string{100: "a"}},
 		"state":           order{state: "paid"},
 	} {
-		if loss := lossOf(t, value, true); loss == nil || !strings.Contains(loss.Error(), "the field "+field) {
+		if loss := lossOf(t, value); loss == nil || !strings.Contains(loss.Error(), "the field "+field) {
 			t.Errorf("got %v for the field %s", loss, field)
 		}
 	}
@@ -134,11 +132,10 @@ func TestALossNamesItsPlaceAndItsCause(t *testing.T) {
 		"a []uint8 in an `any`":                       []any{[]byte{1}},
 		"a jsonvalue.base in an `any`":                []any{base{1}},
 		"a map[int]int in an `any`":                   []any{map[int]int{1: 1}},
-		"a float64 in an `any` comes back as a json":  []any{float64(1 << 60)},
 		"a json.Number in an `any`":                   []any{json.Number("0.12345678901234567890")},
 		"a time.Time comes back with another value":   time.Now().In(time.FixedZone("odd", 3601)),
 	} {
-		if loss := lossOf(t, value, false); loss == nil || !strings.Contains(loss.Error(), want) {
+		if loss := lossOf(t, value); loss == nil || !strings.Contains(loss.Error(), want) {
 			t.Errorf("got %v, want %s", loss, want)
 		}
 	}
@@ -155,7 +152,7 @@ func TestWholeNumbersFitIntegerTypes(t *testing.T) {
 			Count []int64
 			Other any
 		}
-		err := Decode(fmt.Appendf(nil, `{"Text": "\"1.0\\", "Count": [%s], "Other": 2.0}`, text), &got, false)
+		err := Decode(fmt.Appendf(nil, `{"Text": "\"1.0\\", "Count": [%s], "Other": 2.0}`, text), &got)
 		if (err != nil) != (want == "") || err == nil && fmt.Sprintf("%s %d %T", got.Text, got.Count[0], got.Other) != `"1.0\ `+want+" float64" {
 			t.Errorf("%s: %+v, %v", text, got, err)
 		}
@@ -178,11 +175,11 @@ func TestExactNumbersKeepTheirKindInAnAny(t *testing.T) {
 			return numbers{base{1}, &typed, []any{1.0, integer, -float, float * 1e3, "1", integer}, map[string]any{"b": float, "a": integer}}
 		}
 		sent, back := build(), numbers{}
-		text, err := Encode(&sent, true)
-		if err = errors.Join(err, Decode(text, &back, true)); err != nil || !reflect.DeepEqual(back, build()) || !reflect.DeepEqual(sent, build()) {
+		text, err := Encode(&sent)
+		if err = errors.Join(err, Decode(text, &back)); err != nil || !reflect.DeepEqual(back, build()) || !reflect.DeepEqual(sent, build()) {
 			t.Fatalf("%s: %+v, %v", text, back, err)
 		}
-		if loss := FindLoss(reflect.ValueOf(sent), text, true); loss != nil {
+		if loss := FindLoss(reflect.ValueOf(sent), text); loss != nil {
 			t.Fatalf("%s: %v", text, loss)
 		}
 	}
@@ -192,12 +189,12 @@ func TestAnIntegerOfAnyLengthIsReadExactly(t *testing.T) {
 	huge := json.Number("1" + strings.Repeat("0", 400))
 	for _, sent := range []any{huge, []any{1.5, huge, map[string]any{"a": "-" + huge}}} {
 		var back any
-		text, _ := Encode(sent, true)
-		if err := Decode(text, &back, true); err != nil || !reflect.DeepEqual(back, sent) || lossOf(t, sent, true) != nil {
+		text, _ := Encode(sent)
+		if err := Decode(text, &back); err != nil || !reflect.DeepEqual(back, sent) || lossOf(t, sent) != nil {
 			t.Errorf("%s: %v, %v", text, back, err)
 		}
 	}
-	if err := Decode([]byte("["+huge+", 1e999]"), new(any), true); err == nil {
+	if err := Decode([]byte("["+huge+", 1e999]"), new(any)); err == nil {
 		t.Error("a float beyond the range is read")
 	}
 }
@@ -241,19 +238,19 @@ func TestAPlainValueWouldPassTheComparison(t *testing.T) {
 	plain := 0
 	for seed := range uint64(5000) {
 		value := randomValue(rand.New(rand.NewPCG(seed, 0)), 4)
-		text, err := Encode(value.Interface(), false)
+		text, err := Encode(value.Interface())
 		if err != nil {
 			t.Fatal(seed, err)
 		}
 		if back := reflect.New(value.Type()); isPlain(value, false) {
 			plain++
-			if err := Decode(text, back.Interface(), false); err != nil {
+			if err := Decode(text, back.Interface()); err != nil {
 				t.Fatal(seed, err)
 			}
 			if loss := (comparison{}).compare(value, back.Elem()); loss != nil {
 				t.Fatalf("seed %d, %v %s: %v", seed, value.Type(), text, loss)
 			}
-		} else if loss := FindLoss(value, text, false); loss != nil && strings.Contains(loss.Error(), "panic") {
+		} else if loss := FindLoss(value, text); loss != nil && strings.Contains(loss.Error(), "panic") {
 			t.Fatalf("seed %d, %v %s: %v", seed, value.Type(), text, loss)
 		}
 	}

@@ -40,7 +40,7 @@ func (l *Loss) Error() string {
 //   - An empty slice or map equals nil, and json.RawMessage may lose its spaces.
 //   - A field with the tag `json:"-"` does not count, nor does one that isBookkeeping.
 //   - In an `any`, numbers, strings, slices and maps may change their type, but not their content.
-func FindLoss(value reflect.Value, text []byte, isExact bool) (loss *Loss) {
+func FindLoss(value reflect.Value, text []byte) (loss *Loss) {
 	if !value.IsValid() || isPlain(value, false) {
 		return nil
 	}
@@ -54,7 +54,7 @@ func FindLoss(value reflect.Value, text []byte, isExact bool) (loss *Loss) {
 		}
 	}()
 	back := reflect.New(value.Type())
-	if err := Decode(text, back.Interface(), isExact); err != nil {
+	if err := Decode(text, back.Interface()); err != nil {
 		return unreadable(err)
 	}
 	return comparison{}.compare(value, back.Elem())

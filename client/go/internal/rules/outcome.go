@@ -41,6 +41,11 @@ func (o *Outcome) Unwrap() error { return o.Err }
 // IsFailure reports whether the outcome counts toward a dead letter.
 func (o *Outcome) IsFailure() bool { return o.Kind == Retry || o.Kind == Failed || o.Kind == Rejected }
 
+// IsInterruption reports whether the job goes back although its handler has neither chosen that nor failed.
+func (o *Outcome) IsInterruption() bool {
+	return o.Kind == Returned || o.Kind == LockLost || o.Kind == LockBusy || o.Kind == NoRoom
+}
+
 // FailsForGood reports whether the outcome would make the job a dead letter.
 func (o *Outcome) FailsForGood(isLastAttempt, isDeadLetter bool) bool {
 	return o.IsFailure() && isLastAttempt || o.Kind == Rejected && !isDeadLetter

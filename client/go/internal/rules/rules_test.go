@@ -85,26 +85,6 @@ func TestOutcome(t *testing.T) {
 	})
 }
 
-func TestLockWaits(t *testing.T) {
-	eachCase(t, "lock_waits", func(t *testing.T, vector fields) {
-		var l LockWaits
-		checkCalls(t, vector, map[string]func(fields) any{
-			"begin_wait": func(f fields) any {
-				return l.BeginWait(f.text("lock"), f.duration("lock_wait_ms"), f.time("now_ms")).Milliseconds()
-			},
-			"note_grant": func(f fields) any { l.NoteGrant(f.text("lock")); return nil },
-			"note_refusal": func(f fields) any {
-				token, random := int64(f.number("token")), wire.As[float64](f["random"])
-				return l.NoteRefusal(f.text("lock"), f.duration("waited_ms"), token, f.time("now_ms"), random).Milliseconds()
-			},
-			"begin_long_wait": func(f fields) any {
-				return l.BeginLongWait(f.number("slots"), f.flag("is_full"), f.time("now_ms"))
-			},
-			"end_long_wait": func(fields) any { l.EndLongWait(); return nil },
-		})
-	})
-}
-
 func TestDecision(t *testing.T) {
 	outcome := func(f fields) *Outcome {
 		return &Outcome{Kind: Kind(f.text("kind")), IsProvisional: f.flag("provisional")}

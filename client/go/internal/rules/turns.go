@@ -355,6 +355,3 @@ func shareSlots(line []*task, free int) (sharing []*task) {
 	}
 	return sharing
 }
-
-// IsFull reports whether no slot is free.
-func (t *Turns) IsFull() bool { return t.running >= t.Concurrency }

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,6 +32,8 @@ type plan struct {
 	Tasks          []struct {
 		optionsPlan
 		Topic   string `json:"topic"`
+		Plain   bool   `json:"plain"`
+		Group   string `json:"group"`
 		EveryMS int    `json:"every_ms"`
 	} `json:"tasks"`
 }
@@ -87,10 +90,49 @@ func gate(name string) chan struct{} {
 }
 
 func taskOf(topic string) quorate.TaskDefinition[string, string] {
-	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour})
+	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour, Message: ""})
 }
 
-func obey(ctx context.Context, job *quorate.Job[string], body string) (_ string, err error) {
+// A job is that of a task or of a plain topic.
+type job struct {
+	*quorate.Delivery
+	body    string
+	isPlain bool
+}
+
+func obeyAll(ctx context.Context, job job, body string) (result string, err error) {
+	for _, part := range strings.Split(body, " ; ") {
+		if result, err = obey(ctx, job, part); err != nil {
+			break
+		}
+	}
+	return result, err
+}
+
+// named splits "NAME BODY…".
+func named(words string) (body string, _ *quorate.PublishOptions) {
+	name, body, _ := strings.Cut(words, " ")
+	return body, &quorate.PublishOptions{Name: strings.TrimPrefix(name, "-")}
+}
+
+func spawnMany(ctx context.Context, job job, topic string, bodies []string) (string, error) {
+	children, err := taskOf(topic).On(job.Client()).SpawnMany(ctx, job.Delivery, "part", bodies, nil)
+	if err != nil {
+		return "", err
+	}
+	if err := job.Join(ctx, children); err != nil {
+		return "", err
+	}
+	results := make([]string, len(children))
+	for at, child := range children {
+		if results[at], err = child.Result(ctx); err != nil {
+			return "", err
+		}
+	}
+	return strings.Join(results, ","), nil
+}
+
+func obey(ctx context.Context, job job, body string) (_ string, err error) {
 	verb, rest, _ := strings.Cut(body, " ")
 	argument, rest, _ := strings.Cut(rest, " ")
 	switch verb {
@@ -157,21 +199,83 @@ func obey(ctx context.Context, job *quorate.Job[string], body string) (_ string,
 		return child.Result(ctx)
 	case "follow":
 		err = taskOf(argument).On(job.Client()).SubmitTx(ctx, job.Tx(), rest, &quorate.PublishOptions{Unique: rest})
+	case "next":
+		next, options := named(rest)
+		if job.isPlain {
+			err = quorate.NewTopic[string](job.Client(), argument).PublishTx(ctx, job.Tx(), next, nil)
+		} else {
+			err = taskOf(argument).On(job.Client()).SubmitTx(ctx, job.Tx(), next, options)
+		}
+	case "direct":
+		next, options := named(rest)
+		_, err = taskOf(argument).On(job.Client()).Submit(ctx, next, options)
+	case "send":
+		err = taskOf(argument).On(job.Client()).SendTx(job.Tx(), must(strconv.ParseInt(rest, 10, 64)), "hello", nil)
+	case "many":
+		return spawnMany(ctx, job, argument, strings.Split(rest, ","))
+	case "step":
+		return quorate.Step(ctx, job.Delivery, argument, func(ctx context.Context) (string, error) { return obey(ctx, job, rest) })
+	case "under":
+		lock, err := job.Client().Lock(ctx, argument, nil)
+		if err != nil {
+			return "", err
+		}
+		defer lock.Unlock(ctx)
+		return obey(ctx, job, rest)
+	case "add":
+		var state quorate.Versioned[[]byte]
+		state, err = job.Client().GetVersioned(ctx, argument)
+		number, _ := strconv.Atoi(string(state.Value))
+		job.Tx().Set(argument, []byte(strconv.Itoa(number+1)), nil)
+	case "obey":
+		code, err := job.Client().Get(ctx, argument)
+		if err != nil {
+			return "", err
+		}
+		return obeyAll(ctx, job, string(code))
+	case "postpone":
+		err = quorate.Postpone(millis(must(strconv.Atoi(argument))))
+	case "exit":
+		runtime.Goexit()
 	}
-	return job.Body, err
+	return job.body, err
 }
 
-func handle(ctx context.Context, job *quorate.Job[string]) (string, error) {
-	var scheduledAtMS any
+func handleTask(ctx context.Context, j *quorate.Job[string]) (string, error) {
+	return handle(ctx, job{Delivery: j.Delivery, body: j.Body}, "")
+}
+
+func plainHandler(group string) func(context.Context, *quorate.Job[[]byte]) (any, error) {
+	return func(ctx context.Context, j *quorate.Job[[]byte]) (any, error) {
+		body := "pass"
+		_ = json.Unmarshal(j.Body, &body)
+		_, err := handle(ctx, job{Delivery: j.Delivery, body: body, isPlain: true}, group)
+		return nil, err
+	}
+}
+
+func orNull(text string) any {
+	if text == "" {
+		return nil
+	}
+	return text
+}
+
+func handle(ctx context.Context, job job, group string) (string, error) {
+	var scheduledAtMS, key any
+	if !job.isPlain {
+		key = must(job.IdempotencyKey(""))
+	}
 	if !job.ScheduledAt.IsZero() {
 		scheduledAtMS = job.ScheduledAt.UnixMilli()
 	}
 	report("began", fields{
-		"topic": job.Topic, "body": job.Body, "attempt": job.Attempt, "failures": job.Failures,
+		"topic": job.Topic, "body": job.body, "attempt": job.Attempt, "failures": job.Failures,
 		"scheduled_at_ms": scheduledAtMS, "at_ms": float64(time.Now().UnixMicro()) / 1000,
+		"group": orNull(group), "key": key, "unread": orNull(job.Headers["quorate-unread"]),
 	})
-	defer report("ended", fields{"topic": job.Topic, "body": job.Body})
-	return obey(ctx, job, job.Body)
+	defer report("ended", fields{"topic": job.Topic, "body": job.body})
+	return obeyAll(ctx, job, job.body)
 }
 
 func readCommands(app *quorate.App) {
@@ -217,7 +321,13 @@ func run(ctx context.Context) error {
 	}
 	app := quorate.NewAppWith(p.Defaults.options())
 	for _, t := range p.Tasks {
-		quorate.AddHandler(app, taskOf(t.Topic), handle, t.options())
+		options := t.options()
+		options.Group = t.Group
+		if t.Plain {
+			quorate.AddTopicHandler(app, t.Topic, plainHandler(t.Group), options)
+		} else {
+			quorate.AddHandler(app, taskOf(t.Topic), handleTask, options)
+		}
 		if t.EveryMS != 0 {
 			quorate.AddSchedule(app, taskOf(t.Topic), quorate.Schedule{Name: "tick", Every: millis(t.EveryMS), Body: "pass"})
 		}

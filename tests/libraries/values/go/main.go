@@ -40,7 +40,7 @@ func relay(ctx context.Context, q *quorate.Client, job *quorate.Job[parcel]) ([]
 }
 
 func main() {
-	q, err := quorate.New("", &quorate.Options{ExactValues: true})
+	q, err := quorate.New("", nil)
 	if err != nil {
 		log.Fatal(err)
 	}

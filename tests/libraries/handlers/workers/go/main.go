@@ -108,7 +108,7 @@ func main() {
 	defer stop()
 	var err error
 	logger := slog.New(slog.NewTextHandler(logReporter{}, nil))
-	client, err = quorate.Connect(ctx, "", &quorate.Options{Strict: true, Logger: logger})
+	client, err = quorate.Connect(ctx, "", &quorate.Options{Logger: logger})
 	check(err)
 	defer client.Close()
 	var workers sync.WaitGroup

@@ -33,7 +33,7 @@ var activities = map[string]func(stop context.Context, name string, args []strin
 
 func main() {
 	var err error
-	if q, err = quorate.Connect(always, "", &quorate.Options{Strict: os.Getenv("DRIVER_STRICT") != ""}); err != nil {
+	if q, err = quorate.Connect(always, "", nil); err != nil {
 		log.Fatal(err)
 	}
 	defer q.Close()

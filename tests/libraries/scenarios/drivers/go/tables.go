@@ -173,7 +173,7 @@ func serve(stop context.Context, name string, args []string) error {
 			Schedules: []quorate.Schedule{{Name: "clock", Every: millis(args[1])}},
 		})
 	}()
-	options := &quorate.WorkOptions{Concurrency: 4, Grace: 500 * time.Millisecond, RetryWrongShape: true}
+	options := &quorate.WorkOptions{Concurrency: 4, Grace: 500 * time.Millisecond}
 	if args[0] == "old" {
 		return errors.Join(quorate.NewTopic[oldOrder](q, name).Work(stop, handleOld, options), <-rung)
 	}

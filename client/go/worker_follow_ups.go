@@ -1,0 +1,54 @@
+package quorate
+
+// The transaction of a job or a step, as the worker sends it.
+
+import (
+	"context"
+	"slices"
+	"strings"
+)
+
+// commitRequest checks the transaction for mistakes, and gives each job in it an identity.
+func (d *Delivery) commitRequest(ctx context.Context, further ...[]string) (*request, error) {
+	d.tx.mu.Lock()
+	draft := d.tx.txDraft
+	d.tx.mu.Unlock()
+	if err := d.checkReleased(draft.clientLocks); err != nil {
+		return nil, err
+	}
+	draft.commands = slices.Clone(draft.commands)
+	numbers := map[[2]string]int{}
+	for at, command := range draft.commands {
+		words := command.words
+		if !isPub(words) {
+			continue
+		}
+		if err := d.checkOwnName(ctx, words); err != nil {
+			return nil, err
+		}
+		topic, name := words[1], pubOption(words, "NAME")
+		identity := d.lease.followUpIdentity(draft.step, topic, name, numbers[[2]string{topic, name}])
+		numbers[[2]string{topic, name}]++
+		if !slices.Contains(words[3:], identityHeader) {
+			draft.commands[at].words = append(slices.Clip(words), "HEADER", identityHeader, identity)
+		}
+	}
+	return draft.request(further...)
+}
+
+func isPub(words []string) bool { return len(words) >= 3 && strings.EqualFold(words[0], "PUB") }
+
+// pubOption returns the value of an option of PUB, or "".
+func pubOption(words []string, option string) string {
+	for at := 3; at+1 < len(words); at += 2 {
+		switch strings.ToUpper(words[at]) {
+		case option:
+			return words[at+1]
+		case "HEADER", "FENCE":
+			at++
+		case "FULL":
+			at--
+		}
+	}
+	return ""
+}
