@@ -389,6 +389,26 @@ bugs! {
     BusyWorkerNeverReserved,
     /// MAXCRASHES counts only the crashes that are failures of the job.
     OnlyBlamedCrashesCount,
+    /// A job of a consumer with ISOLATE dies of a crash although it was not declared ALONE.
+    SharedCrashKills,
+    /// EXTEND SHARED does not take ALONE back.
+    SharedIgnored,
+    /// MAXCRASHES has no default.
+    CrashesUnlimitedByDefault,
+    /// A job that was returned after it has run alone keeps its crashes.
+    SurvivorStaysSuspect,
+    /// Each NACK KEEP of a job that has run alone clears its crashes.
+    PostponingAlwaysClears,
+    /// The end of a worker counts against its jobs although it has announced its stop.
+    AnnouncedStopCounts,
+    /// A group whose jobs only crash delivers them at full speed.
+    CrashingGroupNotSlowed,
+    /// The pause of such a group passes while its only worker restarts.
+    CrashPauseBeginsEarly,
+    /// Such a group stays slow although a job has succeeded.
+    AckKeepsCrashStreak,
+    /// A NACK without options has no delay after any failure.
+    PlainNackNeverWaits,
     /// The end of a connection does not end its QSERVE.
     ClosedWorkerStays,
     /// DEADTTL counts from the PUB of a job.
@@ -650,6 +670,20 @@ bugs! {
     TimeoutSkipsMessage,
     /// A job goes on waiting for its inbox although a message has arrived.
     MessageWakesNoJob,
+    /// The unread messages of a completed job are deleted.
+    UnreadMessagesLost,
+    /// A message that a transaction sends after the end of its job is dropped.
+    LateMessageLost,
+    /// REDRIVE makes a job of the dead letter with unread messages.
+    UnreadLetterRedriven,
+    /// REDRIVE runs an abandoned child again once its parent is gone.
+    AbandonmentEndsWithParent,
+    /// REDRIVE leaves each child whose parent is gone, also one that nobody has joined.
+    RedriveSkipsAllOrphans,
+    /// The name of a finished job makes the PUB of another tenant a duplicate.
+    EndedNameLosesTenant,
+    /// In a transaction, a PUB can be a duplicate of another tenant's job.
+    TransactionMixesTenants,
     /// A closed inbox accepts a new message.
     ClosedInboxAccepts,
     /// CLOSE closes an inbox that has a message from after the deadline of the receive.
