@@ -46,8 +46,8 @@ type Lock struct {
 // Lock waits for a lock, in the order of arrival. The context limits only the wait. If the call
 // fails, the client withdraws the request in the background. Locks are not reentrant.
 //
-// In a handler, use [Delivery.Lock] to guard [Delivery.Tx]. If that is written under this lock, and the lock is
-// released before the commit, the job becomes a dead letter.
+// In a handler, use [Delivery.Lock] to guard [Delivery.Tx]. If that is written under this lock, or writes a key
+// that was last read under it, a release before the commit makes the job a dead letter.
 func (c *Client) Lock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
 	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), wait: lockWait, taker: handlerOf(ctx)})
 }

@@ -19,6 +19,7 @@ func TestALockOfTheClientGuardsTheTransactionOrTheJobDies(t *testing.T) {
 	q, _ := onSharedNode(t)
 	for kind, isMistake := range map[string]bool{
 		"own context": true, "other context": true, "other goroutine": false, "around the run": false, "around a step": false,
+		"only the read": true, "read again": false,
 	} {
 		name := newTopic(t)
 		topic := quorate.NewTopic[int](q, name)
@@ -41,6 +42,14 @@ func TestALockOfTheClientGuardsTheTransactionOrTheJobDies(t *testing.T) {
 				taken := make(chan *quorate.Lock)
 				go func() { taken <- take(ctx) }()
 				defer (<-taken).Unlock(ctx)
+			case "only the read", "read again":
+				lock := take(ofJob)
+				must(q.GetVersioned(ofJob, name))
+				is(t, lock.Unlock(ctx), nil)
+				if kind == "read again" {
+					must(job.Lock(ofJob, name))
+					must(q.GetVersioned(ofJob, name))
+				}
 			case "around a step":
 				defer take(ofJob).Unlock(ctx)
 				return errOf(quorate.Step(ofJob, job.Delivery, "deposit", write))

@@ -100,6 +100,9 @@ func (c *Client) send(ctx context.Context, r *request) (any, error) {
 	if err := c.interruption(ctx, r); err != nil {
 		return nil, err
 	}
+	if job := jobIn(ctx); job != nil {
+		job.noteRead(r.words)
+	}
 	if c.target.prefersLeader {
 		c.watchLeader(r)
 	}

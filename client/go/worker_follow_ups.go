@@ -13,7 +13,7 @@ func (d *Delivery) commitRequest(ctx context.Context, further ...[]string) (*req
 	d.tx.mu.Lock()
 	draft := d.tx.txDraft
 	d.tx.mu.Unlock()
-	if err := d.checkReleased(draft.clientLocks); err != nil {
+	if err := d.checkReleased(draft); err != nil {
 		return nil, err
 	}
 	draft.commands = slices.Clone(draft.commands)

@@ -56,7 +56,8 @@ type Delivery struct {
 	refusals     atomic.Int64 // The calls after the end of the delivery.
 	isRefusing   atomic.Bool  // A refused call is in its pause.
 
-	mu         sync.Mutex // Guards the state of OnOutcome, and changes of Failures.
+	mu         sync.Mutex         // Guards the fields below, and changes of Failures.
+	readUnder  map[string][]*Lock // By key: the locks of the client that the handler held at its last read.
 	listeners  []func(error)
 	hasOutcome bool
 	outcome    error

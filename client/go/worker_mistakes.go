@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 )
 
@@ -47,11 +48,46 @@ func (d *Delivery) addClientLocks(locks []*Lock) []*Lock {
 	return locks
 }
 
-// checkReleased takes the locks of the client under which a transaction was written.
-func (d *Delivery) checkReleased(locks []*Lock) error {
+// noteRead takes each request of the handler, and remembers under which locks a key was last read.
+func (d *Delivery) noteRead(words []string) {
+	if len(words) < 2 {
+		return
+	}
+	keys := words[1:2]
+	switch strings.ToUpper(words[0]) {
+	case "MGET", "EXISTS":
+		keys = words[1:]
+	case "GET", "GETV", "HGET", "HMGET", "HGETALL", "HGETV":
+	default:
+		return
+	}
+	locks := d.addClientLocks(nil)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, key := range keys {
+		if locks == nil {
+			delete(d.readUnder, key)
+		} else if d.readUnder == nil {
+			d.readUnder = map[string][]*Lock{key: locks}
+		} else {
+			d.readUnder[key] = locks
+		}
+	}
+}
+
+// checkReleased rejects the job if a lock of the client was to guard the transaction, but has ended too early.
+func (d *Delivery) checkReleased(draft txDraft) error {
+	locks := slices.Clip(draft.clientLocks)
+	d.mu.Lock()
+	for _, command := range draft.commands {
+		if words := command.words; len(words) > 1 && d.readUnder[words[1]] != nil && !slices.Contains(draft.watched, words[1]) {
+			locks = append(locks, d.readUnder[words[1]]...)
+		}
+	}
+	d.mu.Unlock()
 	for _, lock := range locks {
 		if lock.isReleased.Load() {
-			return d.guard.reject("job.Tx was written under the lock %q, which was released before the commit; "+
+			return d.guard.reject("job.Tx depends on the lock %q, which was released before the commit; "+
 				"take it with job.Lock, which holds it until then", lock.name)
 		}
 	}
