@@ -216,7 +216,7 @@ func TestSpawnManyCompletesWhatSingleSpawnsHaveBegun(t *testing.T) {
 				return fmt.Sprintf("%s/%s/%s ", job.Body, job.Tenant, job.Headers["a"]), nil
 			}
 			if job.Attempt == 1 {
-				must(task.Spawn(ctx, job.Delivery, "n 1", "single", nil))
+				must(task.Spawn(ctx, job.Delivery, "n 1", "y", nil))
 				return "", quorate.Postpone(0)
 			}
 			none := must(task.SpawnMany(ctx, job.Delivery, "none", nil, nil))
@@ -231,7 +231,7 @@ func TestSpawnManyCompletesWhatSingleSpawnsHaveBegun(t *testing.T) {
 			return results, nil
 		}, nil)
 	})
-	equal(t, must(handle.Result(within(t, patience))), "x/acme/b single/acme/ z/acme/b ")
+	equal(t, must(handle.Result(within(t, patience))), "x/acme/b y/acme/ z/acme/b ")
 }
 
 func TestSeveralBatchesPassTheHooksAndOutlastALostConnection(t *testing.T) {
