@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::membership::Memberships;
 use crate::options::Options;
 use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_address};
+use crate::worker::mistakes;
 
 /// A client of a cluster. Clones are cheap and share the connection; any number of tasks may use
 /// it. The [crate documentation](crate) explains connections and retries.
@@ -84,13 +85,11 @@ impl Client {
         &self.connections.memberships
     }
 
-    #[cfg(feature = "tasks")]
     pub(crate) fn setups(&self) -> &crate::topic_setup::TopicSetups {
         &self.connections.setups
     }
 
     /// Returns an independent client of the same cluster, which connects in the background.
-    #[cfg(feature = "tasks")]
     pub(crate) fn with_new_connection(&self) -> Self {
         Self { connections: Arc::new(Connections::new(self.transport().start_another())) }
     }
@@ -152,11 +151,11 @@ impl Client {
         args: Vec<Bytes>,
         retry_policy: RetryPolicy,
     ) -> Result<Reply, Error> {
+        mistakes::check_command(self, verb.as_bytes(), &args)?;
         self.transport().send(Request::new(verb, args, retry_policy)).await
     }
 
     /// For the keys that belong to a topic, which the clients of all databases share.
-    #[cfg(feature = "tasks")]
     pub(crate) async fn send_in_database_0(&self, request: Request) -> Result<Reply, Error> {
         // A node without databases would close the connection at a frame that names one.
         let database = (self.database() != 0).then_some(0);

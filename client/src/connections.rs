@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::membership::Memberships;
-#[cfg(feature = "tasks")]
 use crate::topic_setup::TopicSetups;
 use crate::transport::{CONCURRENT_CALLS_MAX, Transport};
 
@@ -41,7 +40,6 @@ pub(crate) struct Connections {
     main: Arc<CloseOnDrop>,
     further: Mutex<Vec<Weak<CloseOnDrop>>>,
     pub(crate) memberships: Memberships,
-    #[cfg(feature = "tasks")]
     pub(crate) setups: TopicSetups,
 }
 
@@ -51,7 +49,6 @@ impl Connections {
             main: Arc::new(CloseOnDrop(main)),
             further: Mutex::default(),
             memberships: Memberships::default(),
-            #[cfg(feature = "tasks")]
             setups: TopicSetups::default(),
         }
     }

@@ -104,6 +104,7 @@
 //! the client gives back the messages or the turn to fill a key that it has got. For a lock that
 //! was granted just before, see [`Client::lock`].
 #![warn(missing_docs)]
+#![cfg_attr(not(feature = "tasks"), allow(dead_code, unreachable_pub, reason = "tasks use the rest"))]
 
 mod arguments;
 mod claim;
@@ -127,8 +128,6 @@ mod membership;
 mod message;
 mod observer;
 mod options;
-mod plain_locks;
-#[cfg(feature = "tasks")]
 mod polling;
 mod queues;
 mod raw_command;
@@ -141,7 +140,6 @@ pub mod tasks;
 #[cfg(all(feature = "testing", unix))]
 pub mod testing;
 mod topic_flow;
-#[cfg(feature = "tasks")]
 mod topic_setup;
 mod transaction;
 mod transport;

@@ -52,7 +52,7 @@ impl ChannelSubscription {
         };
         let [subscribe, unsubscribe] =
             verbs.map(|verb| Request::new(verb, names.clone(), RetryPolicy::Never));
-        let renewed = RenewedSubscription::start(transport, registration, None, subscribe, unsubscribe);
+        let renewed = RenewedSubscription::start(transport, registration, subscribe, unsubscribe);
         let subscription = Self { _client: client.clone(), renewed };
         let limit = transport.options.timeout.unwrap_or(Duration::MAX);
         tokio::time::timeout(limit, subscription.renewed.inbox.active())

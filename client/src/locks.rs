@@ -10,8 +10,8 @@ use crate::arguments::{flag, millis, option, option_bytes};
 use crate::client::Client;
 use crate::decode::{Fields, boolean, bytes, int, list, number, optional, text};
 use crate::error::Error;
-use crate::plain_locks;
 use crate::transport::{Request, RetryPolicy};
+use crate::worker::mistakes;
 
 /// Options of [`Client::lock`].
 #[derive(Debug, Clone)]
@@ -170,7 +170,7 @@ impl HeldLock {
     }
 
     pub(crate) async fn release(&self) -> Result<bool, Error> {
-        plain_locks::note_release(&self.name);
+        mistakes::note_release(self);
         boolean(self.client.send("UNLOCK", self.args(), self.retry_policy()).await?)
     }
 }
@@ -237,7 +237,12 @@ impl Client {
     ) -> Result<Option<HeldLock>, Error> {
         let name = name.into();
         let reply = self.send_until(options.request(name.clone()), stop).await?;
-        Ok(options.held(self, name, reply)?.inspect(|held| plain_locks::note_grant(&held.name)))
+        let held = options.held(self, name, reply)?;
+        // A semaphore admits several writers, so no update relies on it.
+        if options.slots.is_none_or(|slots| slots == 1) {
+            held.iter().for_each(mistakes::note_grant);
+        }
+        Ok(held)
     }
 
     /// UNLOCK: releases a lock by its owner and token, without a [`HeldLock`]. Returns false if the

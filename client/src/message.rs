@@ -66,7 +66,7 @@ impl Message {
         Self::take_from(topic, group, &mut Fields::of(reply)?)
     }
 
-    /// Leaves the fields that only tasks use.
+    /// Leaves the fields that only a worker uses.
     pub(crate) fn take_from(topic: Bytes, group: Option<Bytes>, fields: &mut Fields) -> Result<Self, Error> {
         Ok(Self {
             topic,

@@ -370,7 +370,7 @@ impl TopicSettings {
     }
 
     /// MAXCRASHES: a message becomes a dead letter when so many consumers have vanished with it,
-    /// from 3 to 1000. Default: only [`TopicSettings::max_deliver`] limits that.
+    /// from 3 to 1000. Default: 3, but only at a crash in which a worker ran the message alone.
     #[must_use]
     pub fn max_crashes(mut self, crashes: u32) -> Self {
         self.max_crashes = Some(crashes.to_string().into());
@@ -503,7 +503,7 @@ impl Client {
         options: Publish,
     ) -> Result<u64, Error> {
         let topic = topic.into();
-        let id = options.id.clone();
+        let id = options.id.clone().map(|id| (id, options.tenant.clone()));
         match self.send("PUB", options.args(topic.clone(), body.into()), RetryPolicy::InSession).await {
             Ok(reply) => number(reply),
             Err(error) => self.find_refused(topic, id, error).await,
@@ -511,10 +511,16 @@ impl Client {
     }
 
     /// A full node also refuses a duplicate, although its job will run. Returns the id of that job.
-    async fn find_refused(&self, topic: Bytes, id: Option<Bytes>, error: Error) -> Result<u64, Error> {
+    async fn find_refused(
+        &self,
+        topic: Bytes,
+        id: Option<(Bytes, Option<Bytes>)>,
+        error: Error,
+    ) -> Result<u64, Error> {
         let is_full = error.has_cause(Cause::MemoryFull) || error.has_cause(Cause::DiskFull);
-        let Some(id) = id.filter(|_| is_full) else { return Err(error) };
-        self.send("QFIND", vec![topic, id], RetryPolicy::Read).await.and_then(number).or(Err(error))
+        let Some((id, tenant)) = id.filter(|_| is_full) else { return Err(error) };
+        let args = vec![topic, id, "TENANT".into(), tenant.unwrap_or_default()];
+        self.send("QFIND", args, RetryPolicy::Read).await.and_then(number).or(Err(error))
     }
 
     /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate.
@@ -531,7 +537,7 @@ impl Client {
             return Ok(Publication { id: self.publish(topic, body, options).await?, is_duplicate: false });
         }
         let topic = topic.into();
-        let id = options.id.clone();
+        let id = options.id.clone().map(|id| (id, options.tenant.clone()));
         let mut args = options.args(topic.clone(), body.into());
         args.push(Bytes::from_static(b"FULL"));
         let mut fields = match self.send("PUB", args, RetryPolicy::InSession).await {

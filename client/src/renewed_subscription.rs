@@ -29,16 +29,14 @@ pub(crate) struct RenewedSubscription<M> {
 }
 
 impl<M: Send + 'static> RenewedSubscription<M> {
-    /// `preparation` precedes `subscribe` on each connection, and may fail.
     pub(crate) fn start(
         transport: &Arc<Transport>,
         registration: Registration<M>,
-        preparation: Option<Request>,
         subscribe: Request,
         unsubscribe: Request,
     ) -> Self {
         let (transport, inbox) = (Arc::clone(transport), Arc::clone(&registration.inbox));
-        let renewal = tokio::spawn(renew(Arc::clone(&transport), preparation, subscribe, Arc::clone(&inbox)));
+        let renewal = tokio::spawn(renew(Arc::clone(&transport), subscribe, Arc::clone(&inbox)));
         Self { inbox, transport, renewal, unsubscribe, registration: Some(registration) }
     }
 
@@ -70,21 +68,13 @@ impl<M: Send + 'static> RenewedSubscription<M> {
 
 /// Subscribes on each new connection, until the cluster rejects the subscription or the login, or
 /// the client is closed.
-async fn renew<M>(
-    transport: Arc<Transport>,
-    preparation: Option<Request>,
-    subscribe: Request,
-    inbox: Arc<Inbox<M>>,
-) {
+async fn renew<M>(transport: Arc<Transport>, subscribe: Request, inbox: Arc<Inbox<M>>) {
     let mut subscribed_on = 0;
     loop {
         let connection = match transport.state.reconnected_or_refused(subscribed_on).await {
             Ok(connection) => connection,
             Err(refusal) => return inbox.end(refusal),
         };
-        if let Some(preparation) = &preparation {
-            _ = transport.send(preparation.clone()).await;
-        }
         match transport.send(subscribe.clone()).await {
             Ok(_) => {
                 subscribed_on = connection;

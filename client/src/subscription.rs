@@ -15,18 +15,12 @@ use crate::transport::{Request, RetryPolicy, Source};
 /// Options of [`Client::subscribe`].
 #[derive(Debug, Clone, Default)]
 pub struct Subscribe {
-    pub(crate) group: Option<Bytes>,
+    group: Option<Bytes>,
     prefetch: Option<u32>,
     lease: Option<Duration>,
-    /// True if the client wants to learn at once that one of its jobs is removed.
-    wants_removals: bool,
 }
 
 impl Subscribe {
-    pub(crate) fn for_worker() -> Self {
-        Self { wants_removals: true, ..Self::default() }
-    }
-
     /// Sets the consumer group ([`Client::add_group`]). Default: the default group, which every
     /// topic has.
     #[must_use]
@@ -84,16 +78,12 @@ impl Client {
         option(&mut args, "LEASE", options.lease.map(millis));
         args.push("FULL".into());
         let subscribe = Request::new("SUB", args, RetryPolicy::Never);
-        let removals = options
-            .wants_removals
-            .then(|| Request::new("CLIENT", vec!["REMOVALS".into(), "ON".into()], RetryPolicy::Never));
         let sources = vec![Source::Topic { topic, group }];
         let Some(registration) = self.transport().subscribers.topics.register(sources) else {
             let text = "this client already has a subscription for the topic and group; use it, or create another client";
             return Err(Error::Usage(text.to_owned()));
         };
-        let renewed =
-            RenewedSubscription::start(self.transport(), registration, removals, subscribe, unsubscribe);
+        let renewed = RenewedSubscription::start(self.transport(), registration, subscribe, unsubscribe);
         Ok(Subscription { client: self.clone(), renewed })
     }
 }
@@ -112,28 +102,16 @@ impl Subscription {
         self.renewed.inbox.next().await
     }
 
-    /// Returns whether the cluster has ever accepted the subscription.
-    pub(crate) fn is_active(&self) -> bool {
-        self.renewed.inbox.is_active()
-    }
-
     /// Ends the subscription. Messages that the client has received and that [`Subscription::next`]
     /// has not returned are delivered again at once.
     ///
     /// # Errors
     /// See [`Error`]. After an error the remaining messages are delivered again when their leases
     /// end.
-    pub async fn close(self) -> Result<(), Error> {
-        let client = self.client.clone();
-        let (unsubscribed, unread) = self.end().await;
-        client.release_all(unread).await?;
-        unsubscribed
-    }
-
-    /// Unsubscribes. Also returns the unread deliveries, which the caller must answer.
-    pub(crate) async fn end(mut self) -> (Result<(), Error>, Vec<Message>) {
+    pub async fn close(mut self) -> Result<(), Error> {
         let unsubscribed = self.renewed.unsubscribe().await;
-        (unsubscribed, std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok()).collect())
+        let unread = std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok()).collect();
+        self.client.release_all(unread).await.and(unsubscribed)
     }
 }
 

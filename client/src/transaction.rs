@@ -17,10 +17,10 @@ use crate::jobs::{RemoveJobs, id_args};
 use crate::keys::Set;
 use crate::locks::{Lock, token_args};
 use crate::message::Message;
-use crate::plain_locks;
 use crate::queues::{Nack, Publish};
 use crate::raw_command::retry_policy;
 use crate::transport::{Request, RetryPolicy, first_shard};
+use crate::worker::mistakes::{self, Grant};
 
 /// A transaction: commands that run as one step. They take effect together or not at all.
 /// [`Client::transaction`] begins one, and [`Transaction::exec`] sends it.
@@ -47,13 +47,13 @@ use crate::transport::{Request, RetryPolicy, first_shard};
 #[must_use = "a transaction does nothing until it is sent with exec()"]
 pub struct Transaction {
     pub(crate) client: Client,
-    watched: Vec<(Bytes, u64)>,
+    pub(crate) watched: Vec<(Bytes, u64)>,
     /// The name and the arguments of each command.
     pub(crate) commands: Vec<Vec<Bytes>>,
-    pub(crate) is_of_job: bool,
+    /// The locks of a client that a handler held while it added commands.
+    pub(crate) under_locks: Vec<Grant>,
     pub(crate) is_strict: bool,
     pub(crate) reports_full_disk: bool,
-    #[cfg(feature = "tasks")]
     pub(crate) preparation: crate::topic_setup::Preparation,
 }
 
@@ -64,10 +64,9 @@ impl Client {
             client: self.clone(),
             watched: Vec::new(),
             commands: Vec::new(),
-            is_of_job: false,
+            under_locks: Vec::new(),
             is_strict: true,
             reports_full_disk: false,
-            #[cfg(feature = "tasks")]
             preparation: crate::topic_setup::Preparation::default(),
         }
     }
@@ -85,26 +84,20 @@ impl Transaction {
     /// Adds any command of the manual. The first word is the name of the command, the others
     /// are its arguments. If a command may wait, the cluster rejects the transaction.
     pub fn command<W: Into<Bytes>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
-        if self.is_of_job {
-            plain_locks::note_write();
-        }
+        mistakes::note_write(&mut self.under_locks);
         self.commands.push(words.into_iter().map(Into::into).collect());
         self
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        #[cfg(feature = "tasks")]
-        if self.preparation.error.is_some() {
-            return false;
-        }
-        self.watched.is_empty() && self.commands.is_empty()
+        self.watched.is_empty() && self.commands.is_empty() && self.preparation.error.is_none()
     }
 
     /// Adds all that another transaction has.
-    #[cfg(feature = "tasks")]
     pub(crate) fn append(&mut self, other: Self) {
         self.watched.extend(other.watched);
         self.commands.extend(other.commands);
+        self.under_locks.extend(other.under_locks);
         self.preparation.append(other.preparation);
     }
 
@@ -250,10 +243,8 @@ impl Transaction {
     /// it contains an ACK, you can safely call `exec` again: if the first attempt took effect, then
     /// the message is already acknowledged, so the ACK aborts the second attempt.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
-        #[cfg(feature = "tasks")]
-        return self.preparation.around(self.client.transport(), std::pin::pin!(self.send_exec())).await?;
-        #[cfg(not(feature = "tasks"))]
-        self.send_exec().await
+        self.commands.iter().try_for_each(|words| mistakes::check_words(&self.client, words))?;
+        self.preparation.around(self.client.transport(), std::pin::pin!(self.send_exec())).await?
     }
 
     async fn send_exec(&self) -> Result<Option<Vec<Reply>>, Error> {

@@ -10,13 +10,16 @@ use quorate_protocol::op::DEFAULT_GROUP;
 use tracing::warn;
 
 use super::context::JobContext;
-use super::error::{HandlerFailure, STORED_NOTE, TaskError};
-use super::format::{FAILED_PREFIX, IDENTITY_HEADER, TIMED_OUT};
+use super::error::{STORED_NOTE, TaskError};
+use super::format::{FAILED_PREFIX, TIMED_OUT};
+use super::matching::numbers_for;
 use super::options::{Spawn, Submit};
 use super::steps::entries::{Kind, State};
 use super::steps::store::NewChild;
 use super::task;
 use crate::topic_setup::{Preparation, TopicSetup};
+use crate::worker::failure::HandlerFailure;
+use crate::worker::identity::IDENTITY_HEADER;
 use crate::worker::rules::outcome::Outcome;
 
 /// A step that has begun. If it is dropped before its end, it has failed.
@@ -48,6 +51,9 @@ impl<'a> RunningStep<'a> {
             self.phase = Phase::Ended;
             return value_of_step(name, stored).map(Some);
         }
+        if job.store.entry(Kind::Child, name).is_some() {
+            return Err(job.fail_for_changed_kind(name, "a child", "a step"));
+        }
         self.phase = Phase::Running;
         job.begin_new_work().await?;
         job.writes.lock().of_step = Some(job.new_transaction());
@@ -59,10 +65,14 @@ impl<'a> RunningStep<'a> {
         let Self { job, name, .. } = self;
         let store = &job.store;
         let transaction = job.writes.lock().of_step.take().unwrap_or_else(|| job.new_transaction());
-        let locks = store.lease.job.state.take_locks();
+        let locks = store.lease.locks.take();
         let failure = match result {
             Ok(value) => store.commit(name, value, transaction, locks).await?,
             Err(failure) => Some(store.lease.outcome_of(failure, &locks).await),
+        };
+        let failure = match failure {
+            Some(outcome) => Some(store.lease.unless_stopping(outcome).await),
+            None => None,
         };
         self.phase = Phase::Ended;
         store.guard.check_open()?;
@@ -86,16 +96,19 @@ impl Drop for RunningStep<'_> {
         let Self { job, name, .. } = *self;
         if self.phase == Phase::Running {
             job.writes.lock().of_step = None;
-            drop(job.store.lease.job.state.take_locks());
+            drop(job.store.lease.locks.take());
         }
         if self.phase == Phase::Ended || job.store.guard.check_open().is_err() {
             return;
         }
         let reason = format!("the step {name:?} was cancelled, because its future was dropped");
-        if self.phase == Phase::Running && job.is_last_attempt() {
+        if self.phase == Phase::Running
+            && job.is_last_attempt()
+            && !job.store.lease.run().stopping.is_cancelled()
+        {
             self.fail_for_good(&reason);
         } else {
-            job.store.guard.decision.lock().decide_provisionally(Outcome::Failed(reason));
+            job.store.lease.decision.lock().decide_provisionally(Outcome::Failed(reason));
         }
     }
 }
@@ -110,8 +123,8 @@ fn value_of_step(name: &str, stored: Bytes) -> Result<Bytes, TaskError> {
 impl JobContext {
     async fn begin_call(&self) -> Result<(), TaskError> {
         let guard = &self.store.guard;
-        guard.admit(&self.store.lease).await?;
-        if self.store.lease.row.message.max_deliver.is_none() {
+        guard.admit().await?;
+        if self.store.lease.job.max_deliver.is_none() {
             return Err(guard.reject("dead letters have no steps; publish a job for this"));
         }
         if self.writes.lock().has_lock_outside_steps {
@@ -123,9 +136,17 @@ impl JobContext {
         self.store.load().await
     }
 
+    /// The new call would repeat the effect of the stored one. An older worker can still go on.
+    fn fail_for_changed_kind(&self, name: &str, stored: &str, new: &str) -> TaskError {
+        self.store.guard.decide(Outcome::Failed(format!(
+            "{name:?} is stored as {stored}, but the handler now uses it for {new}; keep the old call \
+             until such jobs have ended"
+        )))
+    }
+
     async fn begin_new_work(&self) -> Result<(), TaskError> {
         let store = &self.store;
-        if store.lease.deliveries.unsubscribed.is_cancelled() {
+        if store.lease.run().stopping.is_cancelled() {
             return Err(store.guard.decide(Outcome::Returned));
         }
         self.progress.end_replay(store).await;
@@ -167,36 +188,66 @@ impl JobContext {
         Ok(entry.and_then(|entry| entry.value).filter(|value| value != TIMED_OUT))
     }
 
+    /// Returns the name of the child for each body of `spawn_many`, which a replay may have reordered.
+    pub(super) async fn names_of_children(
+        &self,
+        name: &str,
+        bodies: &[Bytes],
+        is_stable: &(dyn Fn(usize) -> bool + Sync),
+    ) -> Result<Vec<String>, TaskError> {
+        self.begin_call().await?;
+        let name_of = |number: usize| format!("{name} {number}");
+        let names: Vec<_> = (0..bodies.len()).map(name_of).collect();
+        let is_stored = |(name, body): (&String, &Bytes)| {
+            self.store
+                .entry(Kind::Child, name)
+                .is_some_and(|child| child.body_crc == Some(crc32fast::hash(body)))
+        };
+        if names.iter().zip(bodies).all(is_stored) {
+            return Ok(names);
+        }
+        let Some(numbers) =
+            numbers_for(bodies, &self.store.numbered_children(&format!("{name} ")), is_stable)
+        else {
+            return Err(self.store.guard.decide(Outcome::Failed(format!(
+                "spawn_many {name:?} has other bodies than in an earlier delivery; compute the list in a step"
+            ))));
+        };
+        Ok(numbers.into_iter().map(name_of).collect())
+    }
+
     /// Publishes the children that are not stored yet, and returns the ids of all.
     pub(super) async fn spawn_children(
         &self,
         setup: Arc<TopicSetup>,
         names: &[&str],
-        body_at: &(dyn Fn(usize) -> Result<Bytes, String> + Sync),
+        body_at: &(dyn Fn(usize) -> Result<Bytes, TaskError> + Sync),
         options: Spawn,
     ) -> Result<Vec<u64>, TaskError> {
         self.begin_call().await?;
         let store = &self.store;
-        let row = &store.lease.row;
+        let lease = &store.lease;
         let claimed = store.guard.claim(names)?;
         task::check(&setup.task)?;
         let options = Submit {
             name: None,
-            tenant: options.tenant.or_else(|| row.message.tenant.clone()),
+            tenant: options.tenant.or_else(|| lease.job.tenant.clone()),
             publish: options.publish,
         };
         let mut children = Vec::new();
         for (at, &name) in names.iter().enumerate() {
             if store.entry(Kind::Child, name).is_none() {
-                let body = body_at(at).map_err(|why| {
-                    TaskError::InvalidValue(format!("cannot store the body of {name:?}: {why}"))
-                })?;
+                if store.step(name).is_some() {
+                    return Err(self.fail_for_changed_kind(name, "a step", "a child"));
+                }
+                let body = body_at(at)?;
                 let mut options = options.clone();
-                let identity = row.identity.of_child(&row.message.topic, DEFAULT_GROUP, name);
+                let identity = lease.row.identity.of_child(&lease.job.topic, DEFAULT_GROUP, name);
                 options.publish = options.publish.header(IDENTITY_HEADER, identity);
                 children.push(NewChild {
                     name: name.into(),
                     body_bytes: body.len(),
+                    body_crc: crc32fast::hash(&body),
                     args: options.args(&setup.task, body),
                 });
             }

@@ -62,7 +62,7 @@ impl<B, R, M> TaskClient<B, R, M> {
     {
         task::check(&self.setup.task)?;
         options.check()?;
-        let name = options.name.clone();
+        let (name, tenant) = (options.name.clone(), options.tenant.clone().unwrap_or_default());
         let args = options.args_with_body(&self.setup.task, body).map_err(TaskError::InvalidValue)?;
         let error = match publish(&self.client, &self.setup, args).await {
             Ok(job) => return Ok(self.handle(job.id, job.is_duplicate)),
@@ -71,7 +71,7 @@ impl<B, R, M> TaskClient<B, R, M> {
         // A full node also refuses a duplicate. The caller would believe that its job will not run.
         if is_full(&error)
             && let Some(name) = name
-            && let Ok(Some(id)) = self.holder_of(name).await
+            && let Ok(Some(id)) = self.holder_of(vec![name, "TENANT".into(), tenant]).await
         {
             return Ok(self.handle(id, true));
         }
@@ -91,7 +91,7 @@ impl<B, R, M> TaskClient<B, R, M> {
     /// `Client` if a request fails.
     pub async fn find_job(&self, name: impl AsRef<str>) -> Result<Option<TaskHandle<R, M>>, TaskError> {
         let name = name.as_ref();
-        if let Some(id) = self.holder_of(name.to_owned().into()).await? {
+        if let Some(id) = self.holder_of(vec![name.to_owned().into()]).await? {
             return Ok(Some(self.job(id)));
         }
         let event = HistoryFilter::default().name(name).newest(&self.client, self.topic_bytes()).await?;
@@ -149,8 +149,12 @@ impl<B, R, M> TaskClient<B, R, M> {
         )
     }
 
-    async fn holder_of(&self, name: Bytes) -> Result<Option<u64>, Error> {
-        optional(self.client.send("QFIND", vec![self.topic_bytes(), name], RetryPolicy::Read).await?, number)
+    /// Takes the last words of QFIND.
+    async fn holder_of(&self, words: Vec<Bytes>) -> Result<Option<u64>, Error> {
+        optional(
+            self.client.send("QFIND", [vec![self.topic_bytes()], words].concat(), RetryPolicy::Read).await?,
+            number,
+        )
     }
 }
 

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_protocol::op::{DEFAULT_GROUP, shard_of};
 use serde::Serialize;
 use tracing::warn;
 
 use super::error::TaskError;
+use super::format::{SCHEDULED_HEADER, scheduled_time};
 use super::progress::Progress;
 use super::steps::store::StepStore;
 use super::values::encode_plain;
@@ -50,7 +49,7 @@ impl JobContext {
     #[must_use]
     #[allow(clippy::misnamed_getters, reason = "the id of a job is the first id of its message")]
     pub fn id(&self) -> u64 {
-        self.store.lease.row.message.first_id
+        self.store.lease.job.first_id
     }
 
     /// Returns the topic of the task.
@@ -62,38 +61,38 @@ impl JobContext {
     /// Returns the [name](super::Submit::name) of the job.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.store.lease.row.name.as_deref()
+        self.store.lease.name.as_deref()
     }
 
     /// Returns the [key](super::Submit::key) that orders the job.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
-        self.store.lease.row.key.as_deref()
+        self.store.lease.key.as_deref()
     }
 
     /// Returns [whose job it is](super::Submit::tenant).
     #[must_use]
     pub fn tenant(&self) -> Option<&str> {
-        self.store.lease.row.tenant.as_deref()
+        self.store.lease.tenant.as_deref()
     }
 
     /// Returns the [headers](super::Submit::header) of the sender, without those of this library.
     #[must_use]
     pub fn headers(&self) -> &BTreeMap<String, Bytes> {
-        &self.store.lease.row.message.headers
+        &self.store.lease.headers
     }
 
     /// Returns the time from the job's submission to this delivery.
     #[must_use]
     pub fn age(&self) -> Duration {
-        self.store.lease.row.message.age.unwrap_or_default()
+        self.store.lease.job.age.unwrap_or_default()
     }
 
     /// Returns the time for which a [`Schedule`](super::Schedule) has planned this job, however
     /// late it runs. Other jobs have none.
     #[must_use]
     pub fn scheduled_at(&self) -> Option<SystemTime> {
-        self.store.lease.row.scheduled_at
+        scheduled_time(self.store.lease.job.headers.get(SCHEDULED_HEADER)?)
     }
 
     /// Returns the number of this delivery, from 1 on. Each wait begins a new delivery too.
@@ -105,13 +104,13 @@ impl JobContext {
     /// Returns how often the job has failed since it last stored a step or began a wait.
     #[must_use]
     pub fn failures(&self) -> u32 {
-        self.store.failures()
+        self.store.lease.failures()
     }
 
     /// Returns whether a failure would now make the job a dead letter.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
-        self.store.lease.row.message.max_deliver.is_some_and(|max| self.failures().saturating_add(1) >= max)
+        self.store.lease.is_last_attempt()
     }
 
     /// Returns a UUID for a call to another system, such as a payment, so that a repetition has no
@@ -119,18 +118,20 @@ impl JobContext {
     /// It differs for each other job, label and cluster.
     #[must_use]
     pub fn idempotency_key(&self, label: &str) -> String {
-        let lease = &self.store.lease;
-        lease.row.identity.idempotency_key(&lease.job.topic, DEFAULT_GROUP, label)
+        self.store.lease.idempotency_key(label)
     }
 
     /// Returns the client that runs the job. Its writes take effect in each run of the handler.
     #[must_use]
     pub fn client(&self) -> &Client {
-        self.store.lease.job.client()
+        &self.store.lease.run().client
     }
 
     /// Adds commands that take effect exactly once. During a step, they commit with this step.
     /// Otherwise they commit with the job's result. If one of them fails, none takes effect.
+    ///
+    /// The job becomes a dead letter if they publish its own name, or rely on a lock of the client
+    /// that is released before the commit. Use [`JobContext::lock`] instead.
     ///
     /// ```no_run
     /// # use quorate_client::tasks::*;
@@ -139,7 +140,7 @@ impl JobContext {
     /// # Ok(()) }
     /// ```
     pub fn transaction(&self, add: impl FnOnce(Transaction) -> Transaction) {
-        let added = add(self.store.lease.job.transaction());
+        let added = add(self.client().transaction());
         let writes = &mut *self.writes.lock();
         if self.is_over() {
             warn!(
@@ -155,9 +156,7 @@ impl JobContext {
     }
 
     pub(super) fn new_transaction(&self) -> Transaction {
-        let mut transaction = self.store.lease.client().transaction();
-        transaction.reports_full_disk = true;
-        transaction
+        self.store.lease.client().transaction()
     }
 
     /// Waits for a lock, and returns its fencing token. During a step, the lock protects this
@@ -196,24 +195,12 @@ impl JobContext {
     ) -> Result<Option<u64>, TaskError> {
         let name = Bytes::copy_from_slice(name.as_ref());
         let StepStore { lease, guard, .. } = &*self.store;
-        guard.admit(lease).await?;
-        let shards = lease.client().transport().shards();
-        if shard_of(&name, shards) != shard_of(&lease.job.topic, shards) {
-            let cause = format!("the lock \"{}\" is in another shard than its job", name.escape_ascii());
-            return Err(guard.decide(lease.rejection_for_shards(cause)));
-        }
+        guard.admit().await?;
         // The commit of a dropped step may still release this lock.
         self.store.settle().await;
-        let token = match &lease.locks {
-            Some(locks) if !options.has_wait() => {
-                let stop = &lease.deliveries.unsubscribed;
-                match Box::pin(locks.take((&lease.job, lease.answer()), stop, name, options)).await? {
-                    ControlFlow::Continue(token) => token,
-                    ControlFlow::Break(outcome) => return Err(guard.decide(outcome)),
-                }
-            }
-            _ => Box::pin(lease.job.lock_with(name, options)).await?,
-        };
+        let token = Box::pin(lease.delivery.lock(name, options))
+            .await
+            .or_else(|error| guard.check_open().and(Err(error.into())))?;
         let mut writes = self.writes.lock();
         writes.has_lock_outside_steps |= token.is_some() && writes.of_step.is_none();
         Ok(token)
@@ -235,7 +222,7 @@ impl JobContext {
     pub async fn set_progress(&self, progress: impl Serialize) -> Result<(), TaskError> {
         let report = encode_plain(&progress)
             .map_err(|why| TaskError::InvalidValue(format!("cannot store the progress: {why}")))?;
-        self.store.guard.admit(&self.store.lease).await?;
+        self.store.guard.admit().await?;
         Box::pin(self.progress.report(&self.store, report)).await
     }
 
@@ -243,12 +230,12 @@ impl JobContext {
     /// because the job was cancelled. Work in other threads or tasks should then end.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.store.lease.job.is_over()
+        self.store.lease.locks.over.is_cancelled()
     }
 
     /// Waits until [`JobContext::is_over`] is true.
     pub async fn over(&self) {
-        self.store.lease.job.over().await;
+        self.store.lease.locks.over.cancelled().await;
     }
 }
 

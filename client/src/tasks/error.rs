@@ -1,20 +1,11 @@
 //! The errors of tasks, and those with which a handler chooses how its job ends.
-//!
-//! A wrapper such as `anyhow::Error` hides the types of its error and of its context, so a downcast
-//! would miss a `Reject`. But each wrapper prints them. So these errors report themselves while the
-//! worker prints a handler's error and its sources.
 
-use std::cell::RefCell;
 use std::error::Error as StdError;
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_protocol::limits::REASON_BYTES_MAX;
-use quorate_protocol::op::cut_text;
-
 use crate::error::Error;
-use crate::worker::answer::sources;
+use crate::worker::failure::{Choice, HandlerFailure, report_choice, report_refusal};
 
 /// Any error. The operator `?` converts the usual error types to it, also `anyhow::Error`.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
@@ -117,37 +108,6 @@ impl From<Error> for TaskError {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Choice {
-    Reject,
-    /// Like `Reject`, for an error of this library.
-    Fatal,
-    Retry(Duration),
-    Postpone(Duration),
-    /// A call has decided the outcome already.
-    Decided,
-}
-
-/// The outermost choice and the outermost refusal among the errors that were printed.
-#[derive(Default)]
-struct Printed {
-    choice: Option<Choice>,
-    refusal: Option<Error>,
-}
-
-tokio::task_local! {
-    /// It exists only within `HandlerFailure::of`.
-    static PRINTED: RefCell<Printed>;
-}
-
-fn report_choice(choice: Choice) {
-    _ = PRINTED.try_with(|printed| _ = printed.borrow_mut().choice.get_or_insert(choice));
-}
-
-fn report_refusal(error: &Error) {
-    _ = PRINTED.try_with(|printed| _ = printed.borrow_mut().refusal.get_or_insert_with(|| error.clone()));
-}
-
 macro_rules! choosing_error {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -240,45 +200,6 @@ impl HandlerError<()> for Box<dyn StdError> {
     fn boxed(self) -> Box<dyn StdError> {
         self
     }
-}
-
-/// What the worker needs of the error of a handler or a step.
-pub(super) struct HandlerFailure {
-    pub(super) reason: String,
-    pub(super) choice: Option<Choice>,
-    /// The error of a request, if that is among the sources.
-    pub(super) refusal: Option<Error>,
-}
-
-impl HandlerFailure {
-    pub(super) fn new(reason: String) -> Self {
-        let reason = String::from_utf8_lossy(&cut_text(&Bytes::from(reason), REASON_BYTES_MAX)).into_owned();
-        Self { reason, choice: None, refusal: None }
-    }
-
-    pub(super) fn fatal(reason: String) -> Self {
-        Self { choice: Some(Choice::Fatal), ..Self::new(reason) }
-    }
-
-    pub(super) fn of(error: &(dyn StdError + 'static)) -> Self {
-        PRINTED.sync_scope(RefCell::default(), || {
-            let reason = with_sources(error);
-            let Printed { choice, refusal } = PRINTED.with(RefCell::take);
-            Self { choice, refusal, ..Self::new(reason) }
-        })
-    }
-}
-
-fn with_sources(error: &(dyn StdError + 'static)) -> String {
-    let mut reason = error.to_string();
-    for source in sources(error).skip(1) {
-        // Many errors repeat the text of their source.
-        let text = source.to_string();
-        if !reason.ends_with(&text) {
-            reason = format!("{reason}: {text}");
-        }
-    }
-    if reason.is_empty() { format!("{error:?}") } else { reason }
 }
 
 impl From<TaskError> for HandlerFailure {

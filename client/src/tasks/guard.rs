@@ -2,6 +2,7 @@
 //!
 //! Invariant: no function of a step and no request begins unless the decision is open.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -10,8 +11,7 @@ use tokio::sync::Notify;
 use tracing::error;
 
 use super::error::TaskError;
-use super::lease::JobLease;
-use crate::worker::rules::decision::Decision;
+use crate::worker::delivery::Delivery;
 use crate::worker::rules::outcome::Outcome;
 use crate::worker::rules::overlap::Overlap;
 
@@ -20,9 +20,8 @@ const REFUSALS_MAX: u32 = 10;
 /// Slows down a loop in another task, which the worker cannot drop.
 const LOOP_PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
 pub(super) struct CallGuard {
-    pub(super) decision: Mutex<Decision>,
+    delivery: Arc<Delivery>,
     pub(super) overlap: Mutex<Overlap>,
     refusals: AtomicU32,
     /// Tells the worker to drop the handler.
@@ -36,9 +35,13 @@ fn error_for(outcome: &Outcome) -> TaskError {
 }
 
 impl CallGuard {
+    pub(super) fn new(delivery: Arc<Delivery>) -> Self {
+        Self { delivery, overlap: Mutex::default(), refusals: AtomicU32::new(0), loops: Notify::new() }
+    }
+
     /// Returns the error for the call that wants to end the delivery.
     pub(super) fn decide(&self, outcome: Outcome) -> TaskError {
-        error_for(&self.decision.lock().decide(outcome))
+        error_for(&self.delivery.decision.lock().decide(outcome))
     }
 
     pub(super) fn reject(&self, reason: impl Into<String>) -> TaskError {
@@ -47,11 +50,11 @@ impl CallGuard {
 
     /// Ends the delivery because of what the cluster has done.
     pub(super) fn overrule(&self, outcome: Outcome) -> TaskError {
-        error_for(&self.decision.lock().overrule(outcome))
+        error_for(&self.delivery.decision.lock().overrule(outcome))
     }
 
     pub(super) fn check_open(&self) -> Result<(), TaskError> {
-        let decision = self.decision.lock();
+        let decision = self.delivery.decision.lock();
         if decision.is_open() {
             Ok(())
         } else {
@@ -61,14 +64,14 @@ impl CallGuard {
 
     /// Like `check_open`, for a call that begins. It also ends a loop that ignores these errors,
     /// which would keep a slot and a processor for ever.
-    pub(super) async fn admit(&self, lease: &JobLease) -> Result<(), TaskError> {
+    pub(super) async fn admit(&self) -> Result<(), TaskError> {
         let Err(refusal) = self.check_open() else { return Ok(()) };
         let refusals = self.refusals.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         if refusals == REFUSALS_MAX {
             error!(
                 "the handler of {} is still running after its delivery has ended; a loop probably catches \
                  every error. Propagate the errors of steps and waits with `?`",
-                lease.answer().label()
+                self.delivery.answer().label()
             );
             self.loops.notify_one();
         }

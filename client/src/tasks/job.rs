@@ -16,13 +16,13 @@ use tracing::{Instrument, info_span};
 
 use super::calls::RunningStep;
 use super::context::JobContext;
-use super::error::{BoxError, HandlerFailure, TaskError};
+use super::error::{BoxError, TaskError};
 use super::options::Spawn;
 use super::steps::entries::{Kind, State};
 use super::task::{Task, Types};
-use super::values::{decode, encode, encode_body};
+use super::values::{decode, encode, encode_body, has_stable_json};
 use crate::arguments::{millis, option};
-use crate::worker::delivery::panic_text;
+use crate::worker::failure::HandlerFailure;
 use crate::worker::rules::outcome::Outcome;
 
 /// The job that the handler of a task runs. `M` is the type of its messages.
@@ -108,7 +108,7 @@ impl<M> TaskJob<M> {
             let mut work = pin!(async { work(self.context()).await }.instrument(info_span!("step", name)));
             let polled = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
                 Ok(poll) => poll.map_err(|error| HandlerFailure::of(&*error)),
-                Err(panic) => Poll::Ready(Err(HandlerFailure::new(panic_text(&*panic)))),
+                Err(panic) => Poll::Ready(Err(HandlerFailure::of_panic(&*panic))),
             });
             match polled.await.map(|value| encode(&value)) {
                 Ok(Ok(stored)) => Ok(stored),
@@ -307,13 +307,14 @@ impl<M> TaskJob<M> {
     {
         let name = name.as_ref();
         let setup = self.client().setups().get(task.declaration());
-        let ids = self.spawn_children(setup, &[name], &|_| encode_body(body), options).await?;
+        let ids = self.spawn_children(setup, &[name], &|_| child_body(name, body), options).await?;
         Ok(Child { name: name.into(), id: ids[0], types: PhantomData })
     }
 
     /// Like [`TaskJob::spawn`] for each body, but with few commits. With the name "photo", the
-    /// children are "photo 0", "photo 1" and so on. So each delivery must pass the same bodies in
-    /// the same order, which those from a `HashMap` or a `HashSet` do not have.
+    /// children are "photo 0", "photo 1" and so on. A replay finds each child by its body, so
+    /// the order may change, and the list may grow or shrink. If it replaces only some bodies, the
+    /// delivery fails; compute such a list in a step.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -357,10 +358,13 @@ impl<M> TaskJob<M> {
     where
         B: Serialize + DeserializeOwned + Sync,
     {
-        let names: Vec<String> = (0..bodies.len()).map(|at| format!("{} {at}", name.as_ref())).collect();
+        let name = name.as_ref();
+        let encode = |(at, body)| child_body(format_args!("{name} {at}"), body);
+        let bodies: Vec<_> = bodies.iter().enumerate().map(encode).collect::<Result<_, _>>()?;
+        let names = self.names_of_children(name, &bodies, &|at| has_stable_json::<B>(&bodies[at])).await?;
         let borrowed: Vec<&str> = names.iter().map(String::as_str).collect();
         let setup = self.client().setups().get(task.declaration());
-        let ids = self.spawn_children(setup, &borrowed, &|at| encode_body(&bodies[at]), options).await?;
+        let ids = self.spawn_children(setup, &borrowed, &|at| Ok(bodies[at].clone()), options).await?;
         Ok(names.into_iter().zip(ids).map(|(name, id)| Child { name, id, types: PhantomData }).collect())
     }
 
@@ -381,6 +385,14 @@ impl<M> TaskJob<M> {
     pub async fn result<R: DeserializeOwned>(&mut self, child: &Child<R>) -> Result<R, TaskError> {
         self.read(&child.name, &self.result_of_child(&child.name).await?)
     }
+}
+
+fn child_body<B: Serialize + DeserializeOwned>(
+    name: impl fmt::Display,
+    body: &B,
+) -> Result<Bytes, TaskError> {
+    encode_body(body)
+        .map_err(|why| TaskError::InvalidValue(format!("cannot store the body of \"{name}\": {why}")))
 }
 
 /// Rust programs say "for ever" with `Duration::MAX` too.

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::format::{IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER};
+use super::format::{RESULT_HEADER, SCHEDULED_HEADER};
 use super::values::encode_body;
 use crate::arguments::{millis, option_bytes};
 use crate::error::Error;
 use crate::queues::Publish;
 use crate::topic_setup::Declaration;
+use crate::worker::identity::IDENTITY_HEADER;
 
 /// Options of a job that is submitted.
 #[derive(Debug, Clone, Default)]

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
 use super::error::TaskError;
-use super::format::{IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER};
+use super::format::{RESULT_HEADER, SCHEDULED_HEADER};
 use crate::client::Client;
 use crate::decode::{bytes, headers, int, list, number, optional};
 use crate::error::Error;
 use crate::jobs::pair;
 use crate::transport::RetryPolicy;
+use crate::worker::identity::IDENTITY_HEADER;
 
 /// A list of any length. It holds one page at a time, and reads the next one when needed.
 #[derive(Debug)]

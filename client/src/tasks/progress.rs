@@ -17,6 +17,7 @@ use crate::clock::now;
 use crate::error::Error;
 use crate::topic_setup::is_full;
 use crate::transport::is_temporary;
+use crate::worker::delivery::Delivery;
 use crate::worker::rules::outcome::Outcome;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,9 +54,9 @@ impl Replay {
 
 impl Progress {
     pub(super) fn new(store: &StepStore) -> Self {
-        let row = &store.lease.row;
+        let Delivery { job, row, .. } = &*store.lease;
         // A dead letter returns with a new id, and begins at attempt 1 again.
-        let may_exist = row.message.attempt > 1 || row.message.id != row.message.first_id;
+        let may_exist = job.attempt > 1 || job.id != job.first_id;
         Self(Mutex::new(Reports { replay: (row.entries > 0).then(Replay::default), may_exist }))
     }
 
@@ -103,9 +104,8 @@ impl Progress {
         }
         let set = ["SET".into(), lease.key("progress"), report, "PX".into(), lease.key_lifetime_ms(0)];
         // With EXTEND, the transaction does nothing after the end of the delivery.
-        let transaction = transaction
-            .command(set.into_iter().chain(lease.binding()))
-            .extend(&lease.job, lease.deliveries.lease);
+        let transaction =
+            transaction.command(set.into_iter().chain(lease.binding())).extend(&lease.job, lease.lease());
         match timeout(WRITE_TIMEOUT, transaction.exec()).await.unwrap_or(Err(Error::Timeout)) {
             Ok(_) => Ok(()),
             Err(error) if error.has_cause(Cause::DeliveryEnded) => Err(store.guard.decide(Outcome::Lost)),
@@ -120,7 +120,7 @@ impl Progress {
 
 /// A full node refuses every report of every job, so a warning for each would flood the log.
 fn warn_not_stored(store: &StepStore, cause: &str) {
-    let mut warned_at = store.lease.deliveries.progress_warned_at.lock();
+    let mut warned_at = store.lease.task.progress_warned_at.lock();
     if warned_at.is_none_or(|time| now() >= time + WARNING_INTERVAL) {
         *warned_at = Some(now());
         warn!(?cause, "the progress of a job is not stored");

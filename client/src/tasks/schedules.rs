@@ -21,6 +21,8 @@ use crate::keys::versioned;
 use crate::transport::{Request, RetryPolicy};
 
 const UTC: &str = "UTC";
+/// How far the time-zone data of two workers can disagree.
+const ZONES_DIFFER_MS: u64 = 3 * 3_600_000;
 /// The last day of the year 9999.
 const LATEST_MS: u64 = 253_402_214_400_000;
 
@@ -204,6 +206,28 @@ impl Rule {
                 Err(Error::Usage("another worker has set a rule that needs a newer client".into()))
             }
         }
+    }
+
+    /// Returns the time that follows the run at `due_ms`. A worker with other time-zone data may have
+    /// planned that run, and then the nearest own time is the same run.
+    pub(super) fn next_after_run_ms(&self, due_ms: u64, now_ms: u64) -> Result<u64, Error> {
+        let next_ms = self.next_ms(now_ms.max(due_ms))?;
+        let gap_ms = next_ms - due_ms;
+        let may_be_same_run = self.has_time_zone() && gap_ms <= ZONES_DIFFER_MS;
+        if may_be_same_run && self.next_ms(due_ms.saturating_sub(gap_ms + 1))? == next_ms {
+            return self.next_ms(next_ms);
+        }
+        Ok(next_ms)
+    }
+
+    /// Returns the latest time that any worker can have planned by `now_ms`.
+    pub(super) fn latest_next_ms(&self, now_ms: u64) -> Result<u64, Error> {
+        let next_ms = self.next_ms(now_ms)?;
+        if self.has_time_zone() { self.next_ms(next_ms) } else { Ok(next_ms) }
+    }
+
+    fn has_time_zone(&self) -> bool {
+        self.timezone.as_ref().is_some_and(|zone| zone != UTC)
     }
 }
 

@@ -64,7 +64,7 @@ impl<B, R, M> Task<B, R, M> {
 /// Precedes each call that publishes or works.
 pub(super) fn check(task: &Declaration) -> Result<(), Error> {
     if holds_dead_letters(&task.topic) {
-        let text = "the topic of a task must not end with .dlq; use Client::worker for dead letters";
+        let text = "the topic of a task must not end with .dlq; use App::topic_handler for dead letters";
         return Err(Error::Usage(text.into()));
     }
     if task.keep.is_zero() || task.keep > Duration::from_millis(DELAY_MAX) {

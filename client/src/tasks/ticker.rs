@@ -114,7 +114,7 @@ impl Ticker {
             return self.install(stored.next_ms, now_ms, now_ms).await;
         }
         let latest_ms = now_ms.max(own_time_ms());
-        if stored.next_ms > stored.rule.next_ms(latest_ms + CLOCKS_DIFFER_MS)? {
+        if stored.next_ms > stored.rule.latest_next_ms(latest_ms + CLOCKS_DIFFER_MS)? {
             // A fast clock has set this time. Two clocks must agree, or jobs could repeat.
             return self.advance(&stored.rule, latest_ms).await;
         }
@@ -131,7 +131,7 @@ impl Ticker {
         }
         self.setup.ensure(self.client.transport()).await?;
         let transaction = self.client.transaction().ack(tick).command(self.job_command(stored.next_ms));
-        if self.store(transaction, &self.rule, self.rule.next_ms(now_ms.max(stored.next_ms))?).await? {
+        if self.store(transaction, &self.rule, self.rule.next_after_run_ms(stored.next_ms, now_ms)?).await? {
             self.tick = None;
         }
         Ok(())

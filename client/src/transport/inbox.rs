@@ -53,10 +53,6 @@ impl<M> Inbox<M> {
         self.change(|state| state.is_active = true);
     }
 
-    pub(crate) fn is_active(&self) -> bool {
-        self.state.lock().is_active
-    }
-
     /// Ends the subscription. `next` first returns the remaining messages, and then this error.
     pub(crate) fn end(&self, why: Error) {
         self.change(|state| _ = state.end.get_or_insert(why));

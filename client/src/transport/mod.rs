@@ -177,6 +177,11 @@ impl Transport {
         }
     }
 
+    /// Returns whether both reach the same nodes.
+    pub(crate) fn has_cluster_of(&self, other: &Self) -> bool {
+        self.route.target.addresses.iter().any(|address| other.route.target.addresses.contains(address))
+    }
+
     /// Returns the number of shards of the cluster.
     pub(crate) fn shards(&self) -> u16 {
         self.multiplexer.shards()
@@ -217,16 +222,14 @@ impl Transport {
     }
 
     /// Completes when a write must wait for the oldest request of its session, from this call on.
-    #[cfg(feature = "tasks")]
     pub(crate) fn session_window_full(&self) -> impl Future<Output = ()> {
         self.multiplexer.window_full.notified()
     }
 
     /// Waits while the writes to a topic are held back for their session. Requests without a
     /// session overtake them meanwhile.
-    #[cfg(feature = "tasks")]
     pub(crate) async fn wait_for_session(&self, topic: &[u8]) {
-        self.multiplexer.wait_for_session(quorate_protocol::op::shard_of(topic, self.shards())).await;
+        self.multiplexer.wait_for_session(quorate_protocol::op::shard_of_topic(topic, self.shards())).await;
     }
 
     /// Changes the database of this connection and of all later ones.

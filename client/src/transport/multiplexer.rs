@@ -102,7 +102,6 @@ impl Multiplexer {
         self.shards.store(shards, Ordering::Relaxed);
     }
 
-    #[cfg(feature = "tasks")]
     pub(super) async fn wait_for_session(&self, shard: ShardId) {
         loop {
             let opened = self.session_opened.notified();

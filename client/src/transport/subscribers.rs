@@ -33,8 +33,6 @@ pub(crate) struct Subscribers {
     pub(crate) channels: Inboxes<LiveDelivery>,
     pub(crate) lost_locks: LostLocks,
     pub(crate) removals: Removals,
-    /// The workers that have returned before the cluster has replied to their UNSUB.
-    pub(crate) stopping_workers: tokio_util::task::TaskTracker,
 }
 
 impl Subscribers {

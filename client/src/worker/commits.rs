@@ -1,87 +1,191 @@
-//! Repeats a commit that finds no room, for up to a lease, so that its handler need not run again.
+//! Commits a job, and says what the reply means for it. A commit that finds no room is repeated for
+//! up to a lease, so that its handler need not run again.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::fmt::Display;
 
-use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
-use quorate_protocol::reply::Reply;
-use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
+use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::reply::{Code, Reply};
+use tokio::time::{sleep, timeout};
 
-use super::rules::room::RoomWait;
-use crate::client::Client;
+use super::answer::COMMIT_FAILED;
+use super::delivery::Delivery;
+use super::identity::{IDENTITY_HEADER, of_follow_up};
+use super::mistakes::publication;
+use super::rules::outcome::Outcome;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::message::Message;
+use crate::polling::started;
 use crate::transaction::Transaction;
-use crate::transport::Backoff;
+use crate::transport::{Backoff, is_temporary};
 
-/// Commits the jobs of one run of a worker.
-pub(crate) struct Committer {
-    lease: Duration,
-    stopping: CancellationToken,
-    room: Mutex<RoomWait>,
-}
+pub(crate) type ExecResult = Result<Option<Vec<Reply>>, Error>;
 
-impl Committer {
-    pub(super) fn new(lease: Duration, stopping: CancellationToken) -> Self {
-        Self { lease, stopping, room: Mutex::new(RoomWait::new(lease)) }
-    }
-
-    /// From now on, a commit without room fails at once.
-    #[cfg(feature = "tasks")]
-    pub(crate) fn never_wait(&self) {
-        *self.room.lock() = RoomWait::new(Duration::ZERO);
-    }
-
-    /// Executes the transaction with the ACK of its job. Returns the result of the last attempt.
-    pub(super) async fn commit(
+impl Delivery {
+    /// Checks what the handler has added to the transaction of the job or of a step, and gives each
+    /// job in it an identity. Such a job then keeps its idempotency keys if it is published again.
+    pub(crate) fn prepare(
         &self,
-        client: &Client,
-        job: &Message,
-        transaction: Transaction,
-    ) -> Result<Option<Vec<Reply>>, Error> {
-        let mut transaction = transaction.ack(job);
+        mut transaction: Transaction,
+        step: &str,
+        has_locks: bool,
+    ) -> Result<Transaction, Outcome> {
+        self.client_locks.lock().check(&transaction, has_locks).map_err(Outcome::Rejected)?;
+        let mut counts = HashMap::new();
+        let mut own_key = None;
+        for words in &mut transaction.commands {
+            let Some(job) = publication(words) else { continue };
+            self.check_name(&job).map_err(Outcome::Rejected)?;
+            let name = job.is_name.and(job.id).unwrap_or_default();
+            let count = counts.entry((job.topic.clone(), name.clone())).or_insert(0);
+            if !job.headers.iter().flat_map(|headers| &headers.0).any(|(name, _)| name == IDENTITY_HEADER) {
+                let own_key = own_key.get_or_insert_with(|| self.idempotency_key(""));
+                let identity = of_follow_up(own_key, step, &job.topic, &name, *count);
+                words.extend(["HEADER".into(), IDENTITY_HEADER.into(), identity.into()]);
+            }
+            *count += 1;
+        }
         transaction.reports_full_disk = true;
-        self.until_room(client, job, || true, || transaction.exec()).await
+        Ok(transaction)
     }
 
-    /// Repeats a request of a job while it finds no room, and `is_wanted` returns true.
+    pub(crate) fn idempotency_key(&self, label: &str) -> String {
+        self.row.identity.idempotency_key(
+            &self.job.topic,
+            self.job.group.as_deref().unwrap_or(DEFAULT_GROUP),
+            label,
+        )
+    }
+
+    /// Sends the last commit of the job with `exec`. If it `may_pend`, the slot is free from then
+    /// on, unless the crash of the next job could make this one a dead letter.
+    pub(crate) async fn commit<F: Future<Output = ExecResult>>(
+        &self,
+        may_pend: bool,
+        result_bytes: usize,
+        exec: impl Fn() -> F,
+    ) -> ExecResult {
+        let is_at_risk = self.job.failures > 0 || self.job.is_last_attempt();
+        let size_bytes = result_bytes + self.job.body.len();
+        let pending = if may_pend && !is_at_risk { self.run().pending.try_add(size_bytes) } else { None };
+        let exec = || async {
+            let result = exec().await;
+            if let Some(pending) = pending.as_ref().filter(|_| result.as_ref().is_err_and(may_commit_later)) {
+                pending.note_refusal();
+            }
+            result
+        };
+        let commit = started(self.until_room(|| true, exec));
+        let free_slot = async {
+            if pending.is_some() {
+                // If the next FETCH came first, this job would still count against its tenant.
+                self.client().transport().wait_for_session(&self.job.topic).await;
+                self.free_slot();
+            }
+        };
+        tokio::select! {
+            biased;
+            result = commit => result,
+            ((), never) = async { tokio::join!(free_slot, self.renew_during_commit()) } => match never {},
+        }
+    }
+
+    /// It ignores the replies, because only that of the commit says what has become of the job.
+    async fn renew_during_commit(&self) -> Infallible {
+        loop {
+            // The wait for a slot and the handler may each have used a third of the lease.
+            sleep(self.lease() / 6).await;
+            _ = Box::pin(self.client().extend(&self.job, self.lease())).await;
+        }
+    }
+
+    /// Repeats a request of the job while it finds no room, and `is_wanted` returns true.
     pub(crate) async fn until_room<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        client: &Client,
-        job: &Message,
         is_wanted: impl Fn() -> bool,
         send: impl Fn() -> F,
     ) -> Result<T, Error> {
+        let (room, stopping) = (&self.deliveries.room, &self.run().stopping);
         let (mut refused_since, mut backoff) = (None, Backoff::default());
         loop {
             let refusal = match send().await {
                 Err(error) if may_commit_later(&error) => error,
                 result => {
                     if result.is_ok() && refused_since.is_some() {
-                        self.room.lock().note_success();
+                        room.lock().note_success();
                     }
                     return result;
                 }
             };
-            if !self.may_wait(&refusal, *refused_since.get_or_insert_with(now))
-                || Box::pin(client.extend(job, self.lease)).await == Ok(false)
+            let cause = if let Error::Refused(failure) = &refusal { failure.cause() } else { None };
+            let may_wait = room.lock().may_wait(cause, *refused_since.get_or_insert_with(now), now());
+            if !may_wait
+                || stopping.is_cancelled()
+                || Box::pin(self.client().extend(&self.job, self.lease())).await == Ok(false)
             {
                 return Err(refusal);
             }
-            let _ = timeout(backoff.next().min(self.lease / 3), self.stopping.cancelled()).await;
+            let _ = timeout(backoff.next().min(self.lease() / 3), stopping.cancelled()).await;
             if !is_wanted() {
                 return Err(refusal);
             }
         }
     }
 
-    fn may_wait(&self, refusal: &Error, since: Instant) -> bool {
-        let cause = if let Error::Refused(failure) = refusal { failure.cause() } else { None };
-        self.room.lock().may_wait(cause, since, now()) && !self.stopping.is_cancelled()
+    /// Takes the result of a transaction that releases `locks`, or of another request of a step.
+    pub(crate) async fn outcome_of_commit(
+        &self,
+        result: ExecResult,
+        handler_commands: usize,
+        locks: &mut [KeptLock],
+    ) -> Outcome {
+        match result {
+            Ok(Some(_)) => {
+                for lock in locks {
+                    lock.leave_release_to_caller();
+                }
+                Outcome::Committed
+            }
+            Ok(None) => Outcome::Returned,
+            Err(error) if error.code() == Some(Code::CrossSlot) => self.rejection_for_shards(error),
+            Err(error) if error.has_cause(Cause::TooLarge) => {
+                Outcome::Rejected(format!("the commit is too large: {error}"))
+            }
+            // The job is done, was removed, or is with another worker.
+            Err(error)
+                if error.has_cause(Cause::DeliveryEnded) && !is_from_handler(&error, handler_commands) =>
+            {
+                Outcome::Lost
+            }
+            Err(error) if may_commit_later(&error) => Outcome::NoRoom(error.to_string()),
+            Err(error) if is_temporary(&error) => Outcome::Unknown(error.to_string()),
+            Err(error) if self.has_lost_one(locks).await => Outcome::LockLost(error.to_string()),
+            Err(error) => Outcome::Failed(format!("{COMMIT_FAILED}{error}")),
+        }
     }
+
+    pub(super) fn rejection_for_shards(&self, cause: impl Display) -> Outcome {
+        let topic = String::from_utf8_lossy(self.job.topic.strip_suffix(b".dlq").unwrap_or(&self.job.topic));
+        Outcome::Rejected(format!(
+            "{cause}; put {{{}}} into each name that the job locks, commits or spawns to",
+            tag(&topic)
+        ))
+    }
+}
+
+/// Returns the part of a name that chooses its shard.
+pub(crate) fn tag(name: &str) -> &str {
+    let between_braces = name.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+    between_braces.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(name)
+}
+
+/// Returns whether a command of the handler has aborted the transaction, and none of the worker.
+pub(crate) fn is_from_handler(error: &Error, handler_commands: usize) -> bool {
+    let Error::Refused(failure) = error else { return false };
+    failure.failed_command().is_some_and(|number| number as usize <= handler_commands)
 }
 
 /// Lets a transaction commit only while the locks are held, and release them.

@@ -1,220 +1,302 @@
 //! Takes one delivery from the start of its handler to its answer, and extends its lease meanwhile.
+//!
+//! The handler of a plain topic and that of a task both call `spawn_handler`, `supervise`,
+//! `outcome_of_end`, perhaps `commit`, and `finish`.
 
-use std::any::Any;
 use std::future::pending;
-use std::sync::{Arc, Once};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinError;
+use parking_lot::Mutex;
+use quorate_protocol::reply::Code;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::warn;
+use tracing::{Instrument, Span, debug, field, info_span, warn};
 
 use super::answer::Answer;
-use super::commits::Committer;
-use super::job::{Job, JobError};
+use super::app::RunContext;
+use super::commits::may_commit_later;
+use super::consumer::{Fetched, Row};
+use super::failure::{Choice, HandlerFailure};
 use super::lease;
-use super::lock_waiters::LockWaiters;
-use super::locks::SharedState;
+use super::locks::{JobLocks, job_is_over};
+use super::mistakes::{ClientLocks, RUNNING};
+use super::rules::decision::Decision;
+use super::rules::outcome::Outcome;
+use super::rules::room::RoomWait;
+use super::settings::Settings;
+use super::slot::Slot;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
+use crate::kept_lock::KeptLock;
 use crate::message::Message;
-use crate::plain_locks;
-use crate::transaction::Transaction;
+use crate::polling::started;
+use crate::transport::is_temporary;
 
-/// What the deliveries of one run of a worker share.
+/// A handler's child program can die of a SIGTERM this long before the worker notices its own.
+const STOP_NOTICE: Duration = Duration::from_millis(50);
+
+/// What the deliveries of one handler in one run share.
 pub(crate) struct Deliveries {
-    pub(crate) client: Client,
-    pub(crate) lease: Duration,
-    time_limit: Option<Duration>,
-    /// Ends the handlers that still run.
-    pub(crate) cancelled: CancellationToken,
-    /// A job that is released from now on does not come back to this worker.
-    pub(crate) unsubscribed: CancellationToken,
-    pub(crate) committer: Committer,
-    pub(super) lock_waiters: Arc<LockWaiters>,
-    plain_lock_warning: Once,
-    #[cfg(feature = "tasks")]
-    pub(crate) progress_warned_at: parking_lot::Mutex<Option<Instant>>,
+    pub(super) settings: Settings,
+    pub(super) run: Arc<RunContext>,
+    pub(super) room: Mutex<RoomWait>,
+}
+
+pub(crate) struct Delivery {
+    pub(crate) job: Message,
+    pub(crate) row: Row,
+    pub(crate) locks: JobLocks,
+    pub(crate) decision: Mutex<Decision>,
+    /// With a new entry, the cluster forgets the failures of the job.
+    pub(crate) has_progressed: AtomicBool,
+    pub(super) deliveries: Arc<Deliveries>,
+    pub(super) client_locks: Mutex<ClientLocks>,
+    /// `None` after the answer. A program can keep its job for longer.
+    pub(super) slot: Mutex<Option<Slot>>,
+    span: Span,
 }
 
 /// A handler that runs. Dropping this value drops its future.
 pub(crate) struct Handling<T> {
-    task: AbortOnDropHandle<Result<T, JobError>>,
-    begun: Instant,
+    task: AbortOnDropHandle<Result<T, HandlerFailure>>,
+    begun_at: Instant,
 }
 
-impl Deliveries {
-    pub(crate) fn new(client: Client, lease: Duration, time_limit: Option<Duration>) -> Self {
-        let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
-        let committer = Committer::new(lease, unsubscribed.clone());
-        Self {
-            client,
-            lease,
-            time_limit,
-            cancelled,
-            unsubscribed,
-            committer,
-            lock_waiters: Arc::default(),
-            plain_lock_warning: Once::new(),
-            #[cfg(feature = "tasks")]
-            progress_warned_at: parking_lot::Mutex::default(),
-        }
-    }
+/// How a handler has ended. It is `None` if the job is lost, or the grace is over.
+pub(crate) type End<T> = Option<Result<T, HandlerFailure>>;
 
-    /// Lets the `Run` of other deliveries stop these too.
-    #[cfg(feature = "tasks")]
-    pub(crate) fn stop_with(&mut self, other: &Self) {
-        self.cancelled = other.cancelled.clone();
-        self.unsubscribed = other.unsubscribed.clone();
-        self.lock_waiters = Arc::clone(&other.lock_waiters);
-        self.committer = Committer::new(self.lease, other.unsubscribed.clone());
-    }
+/// Frees the slot, also if the delivery is dropped.
+struct SlotGuard(Arc<Delivery>);
 
-    /// Starts a plain handler. The returned future waits for it, and answers its message. An error
-    /// ends the worker.
-    pub(super) fn start<H, F>(
-        self: Arc<Self>,
-        delivery: Message,
-        slot: OwnedSemaphorePermit,
-        handler: Arc<H>,
-    ) -> impl Future<Output = Result<(), Error>>
-    where
-        H: Fn(Job) -> F + Send + Sync + 'static,
-        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
-    {
-        let job = self.job(self.client.clone(), delivery.clone());
-        let state = Arc::clone(&job.state);
-        let handling = self.spawn_handler(&state, async move { handler(job).await });
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        *self.0.slot.lock() = None;
+    }
+}
+
+impl Delivery {
+    /// Starts the handler. The returned future answers its job. An error ends the run.
+    pub(super) fn start(
+        deliveries: Arc<Deliveries>,
+        fetched: Fetched,
+        slot: Slot,
+    ) -> impl Future<Output = Result<(), Error>> {
+        let Fetched { message: job, row } = fetched;
+        let text = String::from_utf8_lossy;
+        // As a child of the worker's span, all jobs would be one endless trace.
+        let span = info_span!(
+            parent: None,
+            "job",
+            topic = &*text(&job.topic),
+            id = job.first_id,
+            attempt = job.attempt,
+            name = row.name.as_deref().map(text).as_deref(),
+            tenant = job.tenant.as_deref().map(text).as_deref(),
+            outcome = field::Empty,
+        );
+        let delivery = Arc::new(Self {
+            job,
+            row,
+            locks: JobLocks::new(),
+            decision: Mutex::default(),
+            has_progressed: AtomicBool::new(false),
+            deliveries,
+            client_locks: Mutex::default(),
+            slot: Mutex::new(Some(slot)),
+            span: span.clone(),
+        });
+        let answering = (delivery.deliveries.settings.handler)(Arc::clone(&delivery));
+        let guard = SlotGuard(delivery);
         async move {
-            let answer = Answer::new(&self.client, &delivery);
-            let result = self.supervise(&answer, &state, handling).await;
-            let locks = state.end();
-            drop(slot);
-            if let Some(result) = result? {
-                return answer.finish(result, &state, locks, &self.committer).await;
-            }
-            drop(locks);
-            self.before_release().await;
-            answer.release().await
+            let _guard = guard;
+            answering.await
         }
+        .instrument(span)
     }
 
-    pub(crate) fn job(&self, client: Client, message: Message) -> Job {
-        Job { client, message, state: Arc::new(SharedState::new(self.lease, Arc::clone(&self.lock_waiters))) }
+    pub(crate) fn run(&self) -> &RunContext {
+        &self.deliveries.run
     }
 
-    /// If the worker stops, waits until a job that it releases cannot come back to it.
-    pub(crate) async fn before_release(&self) {
-        if self.cancelled.is_cancelled() {
-            self.unsubscribed.cancelled().await;
-        }
+    /// Returns the client that has fetched the job.
+    pub(crate) fn client(&self) -> &Client {
+        &self.deliveries.settings.client
+    }
+
+    pub(crate) fn lease(&self) -> Duration {
+        self.deliveries.settings.lease()
+    }
+
+    pub(crate) fn answer(&self) -> Answer<'_> {
+        Answer::new(self.client(), &self.job)
+    }
+
+    /// The failures of the job, as the cluster counts them now.
+    pub(crate) fn failures(&self) -> u32 {
+        if self.has_progressed.load(Ordering::Relaxed) { 0 } else { self.job.failures }
+    }
+
+    pub(crate) fn is_last_attempt(&self) -> bool {
+        self.job.max_deliver.is_some_and(|max| self.failures().saturating_add(1) >= max)
+    }
+
+    /// Decides the outcome, whatever the handler returns. Returns the error for the present call.
+    pub(super) fn end_with(&self, outcome: Outcome) -> Error {
+        let outcome = self.decision.lock().decide(outcome);
+        outcome.failure().map_or_else(job_is_over, |reason| Error::Usage(reason.into()))
     }
 
     /// The handler has a task of its own, so that it cannot block or prevent the answer.
     pub(crate) fn spawn_handler<T: Send + 'static>(
         self: &Arc<Self>,
-        state: &Arc<SharedState>,
-        handler: impl Future<Output = Result<T, JobError>> + Send + 'static,
+        handler: impl Future<Output = Result<T, HandlerFailure>> + Send + 'static,
     ) -> Handling<T> {
-        let begun = now();
-        let task = tokio::spawn(Arc::clone(self).handle(Arc::clone(state), Box::pin(handler)));
-        Handling { task: AbortOnDropHandle::new(task), begun }
+        // A suspect asks at once, so that no further job starts before it.
+        let isolation = (self.row.suspect > 0).then(|| started(Arc::clone(self).isolate_before_start()));
+        let (delivery, handler) = (Arc::clone(self), Box::pin(handler));
+        let handle = async move {
+            let Self { job, locks, .. } = &*delivery;
+            if let Some(isolation) = isolation {
+                locks
+                    .without_time_limit(isolation)
+                    .await
+                    .map_err(|outcome| HandlerFailure::of(&delivery.end_with(outcome)))?;
+            }
+            let Some(limit) = delivery.deliveries.settings.options.time_limit else { return handler.await };
+            let result = delivery.run().status.watch(&job.topic, limit, handler).await;
+            // No timer interrupts a handler that blocks its thread.
+            if locks.used_time().await > limit { Err(too_long(limit)) } else { result }
+        };
+        let task = tokio::spawn(RUNNING.scope(Arc::clone(self), handle).instrument(self.span.clone()));
+        Handling { task: AbortOnDropHandle::new(task), begun_at: now() }
     }
 
-    async fn handle<T>(
-        self: Arc<Self>,
-        state: Arc<SharedState>,
-        handler: impl Future<Output = Result<T, JobError>>,
-    ) -> Result<T, JobError> {
-        let (result, released_early) = plain_locks::watch(handler).await;
-        if let (Ok(_), Some(name)) = (&result, released_early) {
-            self.plain_lock_warning.call_once(|| {
-                warn!(
-                    "a handler has released the lock \"{}\" before its transaction commits, so updates \
-                     can be lost; take the lock with job.lock",
-                    name.escape_ascii()
-                );
-            });
-        }
-        // No timer interrupts a handler that blocks its thread.
-        match self.time_limit {
-            Some(limit) if state.used_time().await > limit => Err(too_long(limit)),
-            _ => result,
-        }
-    }
-
-    /// Returns the result of the handler, or `None` if the job must return without a failure.
-    pub(crate) async fn supervise<T>(
-        &self,
-        answer: &Answer<'_>,
-        state: &SharedState,
-        Handling { task: handler, begun }: Handling<T>,
-    ) -> Result<Option<Result<T, JobError>>, Error> {
+    /// Waits for the end of the handler, or drops it. The job is then over.
+    pub(crate) async fn supervise<T>(&self, handling: Handling<T>) -> Result<End<T>, Error> {
         let time_is_over = async {
-            let Some(limit) = self.time_limit else { return pending().await };
-            while let Some(rest) = limit.checked_sub(state.used_time().await).filter(|rest| !rest.is_zero()) {
+            let Some(limit) = self.deliveries.settings.options.time_limit else { return pending().await };
+            while let Some(rest) =
+                limit.checked_sub(self.locks.used_time().await).filter(|rest| !rest.is_zero())
+            {
                 sleep(rest).await;
             }
             too_long(limit)
         };
-        // The other branches drop `handler`, which ends its task.
-        Ok(tokio::select! {
+        let cancelled_because = |cause: &str| {
+            warn!("{} is cancelled, because {cause}", self.answer().label());
+            None
+        };
+        // The other branches drop the task of the handler.
+        let end = tokio::select! {
             biased;
-            result = handler => Some(result.unwrap_or_else(|error| Err(panicked(error)))),
-            () = self.cancelled.cancelled() => None,
-            error = time_is_over => Some(Err(error)),
-            () = self.client.transport().subscribers.removals.wait_for(answer.message) => {
-                warn!("{} is cancelled, because it was removed", answer.label());
-                None
-            }
-            lost = self.keep_lease(answer, begun) => {
-                lost?;
-                warn!("{} is cancelled, because its lease expired", answer.label());
-                None
-            }
-        })
+            result = handling.task => Ok(Some(result.unwrap_or_else(|error| match error.try_into_panic() {
+                Ok(panic) => Err(HandlerFailure::of_panic(&*panic)),
+                Err(error) => Err(HandlerFailure::of(&error)),
+            }))),
+            () = self.run().cancelled.cancelled() => Ok(None),
+            error = time_is_over => Ok(Some(Err(error))),
+            () = self.client().transport().subscribers.removals.wait_for(&self.job) => Ok(cancelled_because("it was removed")),
+            lost = self.keep_lease(handling.begun_at) => lost.map(|()| cancelled_because("its lease expired")),
+        };
+        self.decision.lock().close();
+        self.locks.over.cancel();
+        end
     }
 
     /// Extends the lease until the cluster says that it has ended. No timer ends it, because a
     /// lease stands still during an outage, and a late commit is refused anyway.
-    async fn keep_lease(&self, answer: &Answer<'_>, mut extended_at: Instant) -> Result<(), Error> {
-        let state = &self.client.transport().state;
+    async fn keep_lease(&self, mut extended_at: Instant) -> Result<(), Error> {
+        let state = &self.client().transport().state;
         loop {
             let connection = state.number();
             // The lease may have ended with the connection.
-            let _ = timeout(self.lease / 3, state.reconnected(connection)).await;
+            let _ = timeout(self.lease() / 3, state.reconnected(connection)).await;
             let sent_at = now();
-            if Box::pin(answer.send(|| self.client.extend(answer.message, self.lease))).await? {
+            if Box::pin(self.answer().send(|| self.client().extend(&self.job, self.lease()))).await? {
                 extended_at = sent_at;
                 continue;
             }
             // The runtime was blocked, and would be so in each attempt. A late commit still counts
             // until the job is delivered again, so the handler gets the time to finish.
-            let was_late = now() - extended_at >= self.lease && state.number() == connection;
-            if was_late && Box::pin(lease::exists(&self.client, answer.message)).await == Ok(false) {
-                sleep(self.lease).await;
+            let was_late = now() - extended_at >= self.lease() && state.number() == connection;
+            if was_late && Box::pin(lease::exists(self.client(), &self.job)).await == Ok(false) {
+                sleep(self.lease()).await;
             }
             return Ok(());
         }
     }
-}
 
-fn panicked(error: JoinError) -> JobError {
-    match error.try_into_panic() {
-        Ok(panic) => panic_text(&*panic).into(),
-        Err(error) => error.into(),
+    /// Returns the handler's value if the job may commit, and otherwise its outcome.
+    pub(crate) async fn outcome_of_end<T>(&self, end: End<T>, locks: &[KeptLock]) -> ControlFlow<Outcome, T> {
+        let has_cause = end
+            .as_ref()
+            .is_none_or(|end| end.as_ref().is_err_and(|failure| failure.choice != Some(Choice::Decided)));
+        let standing = self.decision.lock().standing(has_cause);
+        Break(match (standing, end) {
+            (Some(outcome), _) => outcome,
+            (None, None) if self.run().cancelled.is_cancelled() => Outcome::Returned,
+            (None, None) => Outcome::Lost,
+            (None, Some(Err(failure))) => self.outcome_of(failure, locks).await,
+            (None, Some(Ok(value))) => return Continue(value),
+        })
+    }
+
+    /// Says what the error of a handler or of a step's function means for the job.
+    pub(crate) async fn outcome_of(&self, failure: HandlerFailure, locks: &[KeptLock]) -> Outcome {
+        let HandlerFailure { reason, choice, refusal } = failure;
+        match (choice, refusal.filter(|error| self.locks.is_lock_error(error))) {
+            (Some(Choice::Reject), _) => Outcome::RejectedByHandler(reason),
+            (Some(Choice::Fatal), _) => Outcome::Rejected(reason),
+            (Some(Choice::Retry(delay)), _) => Outcome::Retry(delay, reason),
+            (Some(Choice::Postpone(delay)), _) => Outcome::Postponed(delay),
+            (_, Some(error)) if error.code() == Some(Code::Deadlock) => Outcome::LockLost(reason),
+            (_, Some(error)) if may_commit_later(&error) || is_temporary(&error) => Outcome::NoRoom(reason),
+            // Any error counts here, because anyhow hides the type of a FENCED from `Client`.
+            _ if self.has_lost_one(locks).await => Outcome::LockLost(reason),
+            _ => Outcome::Failed(reason),
+        }
+    }
+
+    /// Once the stop has begun, an unexpected error is no failure, because the stop may be its cause.
+    pub(crate) async fn unless_stopping(&self, outcome: Outcome) -> Outcome {
+        let Outcome::Failed(cause) = &outcome else { return outcome };
+        let stopping = &self.run().stopping;
+        // If each failure waited, a flood of them would slow down the other jobs.
+        if self.is_last_attempt() || cause.contains("signal") {
+            _ = timeout(STOP_NOTICE, stopping.cancelled()).await;
+        }
+        if !stopping.is_cancelled() {
+            return outcome;
+        }
+        warn!(?cause, "{} will run again, because its worker stops", self.answer().label());
+        Outcome::Returned
+    }
+
+    /// Logs the outcome, and sends its NACK.
+    pub(crate) async fn finish(&self, outcome: Outcome) -> Result<(), Error> {
+        let outcome = self.unless_stopping(outcome).await;
+        if outcome != Outcome::Committed && outcome.failure().is_none() {
+            // A NACK while the job runs alone clears its crashes, but its handler has not survived yet.
+            if !matches!(outcome, Outcome::Postponed(_) | Outcome::Waiting | Outcome::Lost) {
+                Box::pin(self.end_isolation()).await;
+            }
+            if self.run().stopping.is_cancelled() {
+                self.run().fetches_ended.cancelled().await;
+            }
+        }
+        if let Some(failures) = &self.run().failures {
+            failures.lock().note(self, &outcome);
+        }
+        self.span.record("outcome", outcome.kind());
+        debug!(outcome = outcome.kind(), reason = outcome.failure(), "the delivery has ended");
+        self.answer().end(outcome, self.is_last_attempt()).await
     }
 }
 
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-    format!("panic: {}", text.unwrap_or("(no text)"))
-}
-
-fn too_long(limit: Duration) -> JobError {
-    format!("the handler has exceeded the worker's time limit of {limit:?}").into()
+fn too_long(limit: Duration) -> HandlerFailure {
+    HandlerFailure::new(format!("the handler has exceeded the worker's time limit of {limit:?}"))
 }

@@ -1,38 +1,32 @@
 //! What the handler of a worker gets, and the errors with which it steers a retry.
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::op::{DEFAULT_GROUP, shard_of, shard_of_topic};
+use quorate_protocol::op::DEFAULT_GROUP;
 
+use super::delivery::Delivery;
 use super::job_lock::JobLock;
-use super::locks::{SharedState, job_is_over};
-use crate::claim::{Claim, job_owner};
+use super::locks::job_is_over;
 use crate::client::Client;
 use crate::error::Error;
 use crate::jobs::JobInfo;
 use crate::message::{DeadLetter, Message};
 use crate::transaction::Transaction;
 
-/// A message that a [`Worker`](crate::Worker) has given to its handler. It has the fields of
+/// The job that the handler of a plain topic runs. It has the fields of
 /// [`Message`], such as `job.body` and `job.attempt`. The worker answers it. To name a result, use
 /// the topic and [`Job::first_id`] instead of `job.id`.
-#[derive(Debug)]
-pub struct Job {
-    pub(super) client: Client,
-    pub(super) message: Message,
-    pub(crate) state: Arc<SharedState>,
-}
+pub struct Job(pub(super) Arc<Delivery>);
 
 impl Job {
     /// Begins the transaction that the handler returns. It may stay empty: `Ok(job.transaction())`.
     /// The worker adds the acknowledgement, and sends it.
     pub fn transaction(&self) -> Transaction {
-        let mut transaction = self.client.transaction();
-        transaction.is_of_job = true;
-        transaction
+        self.client().transaction()
     }
 
     /// Waits for a lock, holds it until the job commits or fails, and returns its fencing token.
@@ -52,8 +46,8 @@ impl Job {
     /// ```
     ///
     /// # Errors
-    /// `DEADLOCK` if jobs would wait for each other. `Usage` if the job is over, or if the lock is
-    /// in another shard than the topic.
+    /// `DEADLOCK` if jobs would wait for each other. `Usage` if the job is over. If the lock is in
+    /// another shard than the topic, the job becomes a dead letter.
     pub async fn lock(&self, name: impl Into<Bytes>) -> Result<u64, Error> {
         self.lock_with(name, JobLock::default()).await?.ok_or(Error::Timeout)
     }
@@ -65,34 +59,7 @@ impl Job {
     /// # Errors
     /// As [`Job::lock`]. `Usage` if the job holds the lock in another mode.
     pub async fn lock_with(&self, name: impl Into<Bytes>, options: JobLock) -> Result<Option<u64>, Error> {
-        let result = self.request_lock(name.into(), options).await;
-        if result.is_err() {
-            // Some errors come at once. A loop that ignores them could otherwise never be aborted.
-            tokio::task::yield_now().await;
-        }
-        result
-    }
-
-    async fn request_lock(&self, name: Bytes, options: JobLock) -> Result<Option<u64>, Error> {
-        let (shards, state) = (self.client.transport().shards(), Arc::clone(&self.state));
-        if shard_of(&name, shards) != shard_of_topic(&self.topic, shards) {
-            return Err(Error::Usage(format!(
-                "the lock \"{}\" and the topic \"{}\" are in different shards; give both the same {{tag}}",
-                name.escape_ascii(),
-                self.topic.escape_ascii()
-            )));
-        }
-        let owner = state.owner.get_or_init(|| job_owner(self.id)).clone();
-        let locking = self.client.run_to_end(true, |client, abandoned| async move {
-            let claim = Claim::new(
-                client.clone(),
-                name.clone(),
-                options.mode.for_owner(owner),
-                options.ttl.unwrap_or(state.lease),
-            );
-            state.lock(&client, &name, claim, options, &abandoned).await
-        });
-        self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
+        self.0.lock(name.into(), options).await
     }
 
     /// Returns the id that the publisher got. `job.id` changes when the job becomes a dead letter,
@@ -102,19 +69,19 @@ impl Job {
     /// # Errors
     /// None. The field [`Message::first_id`] has the same value.
     pub async fn first_id(&self) -> Result<u64, Error> {
-        Ok(self.message.first_id)
+        Ok(self.0.job.first_id)
     }
 
     /// Returns whose job it is ([`Publish::tenant`](crate::Publish::tenant)).
     #[must_use]
     pub fn tenant(&self) -> Option<&Bytes> {
-        self.message.tenant.as_ref()
+        self.0.job.tenant.as_ref()
     }
 
     /// Says where and why the job has died, if it is a dead letter.
     #[must_use]
     pub fn dead_letter(&self) -> Option<&DeadLetter> {
-        self.message.dead_letter.as_ref()
+        self.0.job.dead_letter.as_ref()
     }
 
     /// Asks the cluster for the first id, key, age and headers of this job, and for the reason of
@@ -124,9 +91,9 @@ impl Job {
     /// `Usage` if the job is gone.
     pub async fn info(&self) -> Result<JobInfo, Error> {
         loop {
-            match self.client.get_job(self.topic.clone(), self.id, Some(0)).await {
+            match self.client().get_job(self.topic.clone(), self.id, Some(0)).await {
                 Ok(Some(info)) => return Ok(self.as_own(info)),
-                Err(error) if !self.is_over() => self.client.transport().outlast(error).await?,
+                Err(error) if !self.is_over() => self.client().transport().outlast(error).await?,
                 _ => return Err(job_is_over()),
             }
         }
@@ -148,7 +115,7 @@ impl Job {
     /// # Errors
     /// None. The field [`Message::failures`] has the same value.
     pub async fn failures(&self) -> Result<u32, Error> {
-        Ok(self.message.failures)
+        Ok(self.0.job.failures)
     }
 
     /// Returns whether a failure would make this job a dead letter.
@@ -156,25 +123,25 @@ impl Job {
     /// # Errors
     /// None.
     pub async fn is_last_attempt(&self) -> Result<bool, Error> {
-        Ok(self.message.is_last_attempt())
+        Ok(self.0.job.is_last_attempt())
     }
 
     /// Returns true once the handler has returned or was dropped, for example at its time limit or
     /// because the job is lost. Work that it has moved to another thread or task should then end.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.state.over.is_cancelled()
+        self.0.locks.over.is_cancelled()
     }
 
     /// Waits until [`Job::is_over`] is true.
     pub async fn over(&self) {
-        self.state.over.cancelled().await;
+        self.0.locks.over.cancelled().await;
     }
 
     /// Returns the client of the worker. Its writes take effect each time that the handler runs.
     #[must_use]
     pub fn client(&self) -> &Client {
-        &self.client
+        &self.0.run().client
     }
 }
 
@@ -182,7 +149,13 @@ impl Deref for Job {
     type Target = Message;
 
     fn deref(&self) -> &Message {
-        &self.message
+        &self.0.job
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Job").field(&self.0.job).finish()
     }
 }
 

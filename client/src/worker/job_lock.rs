@@ -45,16 +45,6 @@ impl JobLock {
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
-
-    #[cfg(feature = "tasks")]
-    pub(crate) fn has_wait(self) -> bool {
-        self.wait.is_some()
-    }
-
-    #[cfg(feature = "tasks")]
-    pub(crate) fn is_shared(self) -> bool {
-        self.mode.shared
-    }
 }
 
 impl Mode {

@@ -1,6 +1,7 @@
 //! The locks of one delivery, and the time that it has used outside the waits for them.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::delivery::Delivery;
 use super::job_lock::{JobLock, Mode};
-use super::lock_waiters::LockWaiters;
 use crate::claim::Claim;
 use crate::client::Client;
 use crate::clock::now;
@@ -20,17 +21,13 @@ use crate::kept_lock::KeptLock;
 /// How long a call may exceed its wait while the grant of its lock is on the way to another call.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a job shares with its worker.
-#[derive(Debug)]
-pub(crate) struct SharedState {
-    pub(super) lease: Duration,
-    pub(super) over: CancellationToken,
+pub(crate) struct JobLocks {
+    pub(crate) over: CancellationToken,
     /// All locks of a job have one owner, so that the cluster can detect a deadlock.
     pub(super) owner: OnceLock<Bytes>,
     /// Calls wait in turn, so that a job takes its locks in the order in which it has asked.
     turn_to_wait: tokio::sync::Mutex<()>,
     locks: Mutex<Locks>,
-    waiters_of_run: Arc<LockWaiters>,
     /// The start of the job, moved by the time that it has waited for locks.
     counted_since: Mutex<Instant>,
 }
@@ -56,15 +53,13 @@ impl Locks {
     }
 }
 
-impl SharedState {
-    pub(super) fn new(lease: Duration, waiters_of_run: Arc<LockWaiters>) -> Self {
+impl JobLocks {
+    pub(super) fn new() -> Self {
         Self {
-            lease,
             over: CancellationToken::new(),
             owner: OnceLock::new(),
             turn_to_wait: tokio::sync::Mutex::default(),
             locks: Mutex::default(),
-            waiters_of_run,
             counted_since: Mutex::new(now()),
         }
     }
@@ -75,7 +70,6 @@ impl SharedState {
         now() - *self.counted_since.lock()
     }
 
-    #[cfg(feature = "tasks")]
     pub(crate) async fn without_time_limit<T>(&self, work: impl Future<Output = T>) -> T {
         let _turn = self.turn_to_wait.lock().await;
         let started_at = now();
@@ -89,19 +83,13 @@ impl SharedState {
         self.locks.lock().last_error.as_ref() == Some(error)
     }
 
-    /// Marks the job as over, and returns its locks.
-    pub(crate) fn end(&self) -> Vec<KeptLock> {
-        self.over.cancel();
-        self.take_locks()
-    }
-
-    pub(crate) fn take_locks(&self) -> Vec<KeptLock> {
+    pub(crate) fn take(&self) -> Vec<KeptLock> {
         self.locks.lock().held.drain(..).map(|(kept, _)| kept).collect()
     }
 
     pub(super) async fn lock(
         &self,
-        client: &Client,
+        delivery: &Arc<Delivery>,
         name: &Bytes,
         claim: Claim,
         options: JobLock,
@@ -119,7 +107,7 @@ impl SharedState {
         if turn.is_err() {
             // The wait is over, but the lock may be free. A request without a wait needs no turn.
             if self.locks.lock().awaited.as_ref() == Some(name) {
-                _ = timeout(GRANT_TIMEOUT, self.wait_for_free_lock(client, name)).await;
+                _ = timeout(GRANT_TIMEOUT, self.wait_for_free_lock(delivery.client(), name)).await;
                 return self.locks.lock().token(name, options.mode);
             }
             let result = self.acquire(name, claim, Some(Duration::ZERO), cancel).await;
@@ -128,9 +116,18 @@ impl SharedState {
         let asked_at = now();
         let wait = options.wait.map(|wait| wait.saturating_sub(asked_at - called_at));
         self.locks.lock().awaited = (wait != Some(Duration::ZERO)).then(|| name.clone());
-        let waiter = self.waiters_of_run.add(asked_at, wait);
-        let result = self.acquire(name, claim, wait, cancel).await;
-        drop(waiter);
+        let waiter = delivery.run().lock_waiters.add(asked_at, wait);
+        let mut acquiring = pin!(self.acquire(name, claim, wait, cancel));
+        let result = tokio::select! {
+            biased;
+            result = &mut acquiring => result,
+            () = delivery.until_slot_is_needed(), if wait != Some(Duration::ZERO) => {
+                let (result, _) = tokio::join!(acquiring, self.over.run_until_cancelled(delivery.lend_slot()));
+                drop(waiter);
+                let taken = self.over.run_until_cancelled(delivery.take_slot_back()).await;
+                taken.unwrap_or(Ok(())).map_err(|outcome| delivery.end_with(outcome)).and(result)
+            }
+        };
         self.locks.lock().awaited = None;
         *self.counted_since.lock() += now() - asked_at;
         self.note(name, options.mode, result)

@@ -1,5 +1,6 @@
 //! Tells the cluster with QSERVE that a run serves its topics, so that it is listed while it is
-//! full. No job depends on this, so nothing waits for it, and no refusal is reported.
+//! full. The withdrawal announces its stop, after which the end of the connection counts against no
+//! job. Nothing waits for either, and no refusal is reported.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -15,18 +16,23 @@ use quorate_protocol::reply::{Code, Reply};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::settings::Settings;
 use crate::arguments::option_bytes;
-use crate::client::Client;
 use crate::error::Error;
-use crate::transport::{Request, RetryPolicy, Transport};
+use crate::polling::started;
+use crate::transport::{Request, RetryPolicy, Transport, is_temporary};
 
 /// A node holds each request for a shard without a leader, and jobs need the other places.
 const BATCH_REQUESTS: usize = 64;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const WITHDRAWAL_PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// A topic and its group.
+type Served = (Bytes, Option<Bytes>);
+
 /// Returns what leases and events show of this process, followed by `suffix`.
-pub(crate) fn worker_name(suffix: &str) -> Bytes {
+fn worker_name(suffix: &str) -> Bytes {
     let end = format!(":{}{suffix}", std::process::id());
     let host = Bytes::from(gethostname::gethostname().to_string_lossy().into_owned());
     [&cut_text(&host, WORKER_NAME_MAX - end.len())[..], end.as_bytes()].concat().into()
@@ -47,12 +53,13 @@ fn take_name(transport: &Transport) -> Bytes {
 pub(crate) struct Presence(Arc<Announcer>);
 
 impl Presence {
-    pub(crate) fn start(client: &Client, topics: Vec<Bytes>, group: Option<Bytes>, slots: u32) -> Self {
-        let transport = client.transport();
+    /// The handlers share one connection.
+    pub(crate) fn start(handlers: &[Settings], slots: u32) -> Self {
+        let transport = handlers[0].client.transport();
+        let topics: Vec<_> = handlers.iter().map(|it| (it.topic.clone(), it.options.group.clone())).collect();
         let announcer = Arc::new(Announcer {
             name: take_name(transport),
             transport: Arc::clone(transport),
-            group,
             slots,
             announced: Mutex::default(),
             stopped: CancellationToken::new(),
@@ -63,19 +70,19 @@ impl Presence {
         });
         Self(announcer)
     }
+
+    /// A stop excuses only the jobs that were fetched with this name.
+    pub(super) fn name(&self) -> &Bytes {
+        &self.0.name
+    }
 }
 
 impl Drop for Presence {
     fn drop(&mut self) {
-        let Announcer { transport, name, announced, stopped, .. } = &*self.0;
+        let Announcer { transport, name, stopped, .. } = &*self.0;
         stopped.cancel();
-        let announced = announced.lock();
-        if transport.state.is_ready() && transport.state.number() == announced.connection {
-            for topic in &announced.topics {
-                drop(transport.send_once(self.0.request(topic, 0)));
-            }
-        }
         transport.run_names.lock().remove(name);
+        transport.spawn(started(Arc::clone(&self.0).withdraw()));
     }
 }
 
@@ -83,13 +90,12 @@ impl Drop for Presence {
 #[derive(Default)]
 struct Announced {
     connection: u64,
-    topics: BTreeSet<Bytes>,
+    topics: BTreeSet<Served>,
 }
 
 struct Announcer {
     transport: Arc<Transport>,
     name: Bytes,
-    group: Option<Bytes>,
     slots: u32,
     /// Requests are queued under this mutex, so that none follows the withdrawal.
     announced: Mutex<Announced>,
@@ -97,7 +103,26 @@ struct Announcer {
 }
 
 impl Announcer {
-    async fn on_each_connection(&self, topics: &[Bytes]) {
+    /// Repeats what the cluster refuses for now, until the connection ends or a new run has the name.
+    async fn withdraw(self: Arc<Self>) {
+        let Announced { connection, mut topics } = std::mem::take(&mut *self.announced.lock());
+        let Transport { state, run_names, .. } = &*self.transport;
+        while !topics.is_empty() && state.is_ready() && state.number() == connection {
+            let replies: Vec<_> = {
+                let names = run_names.lock();
+                let unused = std::mem::take(&mut topics).into_iter().filter(|_| !names.contains(&self.name));
+                unused.map(|topic| (self.transport.send_once(self.request(&topic, 0)), topic)).collect()
+            };
+            for (reply, topic) in replies {
+                topics.extend(reply.await.is_err_and(|error| is_temporary(&error)).then_some(topic));
+            }
+            if !topics.is_empty() {
+                sleep(WITHDRAWAL_PAUSE).await;
+            }
+        }
+    }
+
+    async fn on_each_connection(&self, topics: &[Served]) {
         let state = &self.transport.state;
         let mut connection = state.reconnected(0).await;
         loop {
@@ -114,7 +139,7 @@ impl Announcer {
         }
     }
 
-    async fn announce(&self, mut missing: Vec<Bytes>) {
+    async fn announce(&self, mut missing: Vec<Served>) {
         let mut pause = FIRST_PAUSE;
         loop {
             missing = self.round(&missing).await;
@@ -127,7 +152,7 @@ impl Announcer {
     }
 
     /// Sends one request first, and then batches. Returns the topics that are worth another round.
-    async fn round(&self, missing: &[Bytes]) -> Vec<Bytes> {
+    async fn round(&self, missing: &[Served]) -> Vec<Served> {
         let mut refused = Vec::new();
         let (first, others) = missing.split_at(missing.len().min(1));
         for batch in std::iter::once(first).chain(others.chunks(BATCH_REQUESTS)) {
@@ -147,7 +172,7 @@ impl Announcer {
         refused
     }
 
-    fn send(&self, batch: &[Bytes]) -> Vec<impl Future<Output = Result<Reply, Error>> + use<>> {
+    fn send(&self, batch: &[Served]) -> Vec<impl Future<Output = Result<Reply, Error>> + use<>> {
         let mut announced = self.announced.lock();
         let mut replies = Vec::new();
         if !self.stopped.is_cancelled() {
@@ -159,9 +184,9 @@ impl Announcer {
         replies
     }
 
-    fn request(&self, topic: &Bytes, slots: u32) -> Request {
+    fn request(&self, (topic, group): &Served, slots: u32) -> Request {
         let mut args = vec![topic.clone(), self.name.clone(), slots.to_string().into()];
-        option_bytes(&mut args, "GROUP", self.group.clone());
+        option_bytes(&mut args, "GROUP", group.clone());
         Request::new("QSERVE", args, RetryPolicy::Never)
     }
 }

@@ -187,3 +187,21 @@ async fn a_late_job_has_its_planned_time_and_other_jobs_have_none() {
     };
     worker.schedule(Schedule::every("s", CENTURY), &1.5).run_until(soon(check)).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_run_that_other_time_zone_data_has_planned_is_not_repeated() {
+    const DAY_MS: u64 = 86_400_000;
+    let (_node, client) = start().await;
+    let now_ms = u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let own_ms = (now_ms / 3_600_000 + 2) * 3_600_000;
+    let cron = format!("0 {} * * *", own_ms % DAY_MS / 3_600_000);
+    let rule = json!({"cron": cron, "timezone": "Africa/Abidjan"});
+    let daily = worker(&client, Schedule::cron("s", cron).time_zone("Africa/Abidjan"));
+    store(&client, rule, now_ms).await;
+    let is_idle_again = wait_until(async || {
+        runs(&client).await > 0
+            && client.topic_info(TICKS).await.unwrap().is_some_and(|info| info.groups[0].waiting > 0)
+    });
+    daily.run_until(is_idle_again).await.unwrap();
+    assert_eq!((runs(&client).await, next_ms(&client).await), (1, own_ms + DAY_MS));
+}

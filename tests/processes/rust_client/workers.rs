@@ -162,11 +162,15 @@ async fn a_worker_ends_with_an_error_that_needs_a_person() {
     let run = async |worker: Worker| {
         in_time(worker.run(|job| async move { Ok(job.transaction()) })).await.expect_err("it cannot run")
     };
-    for worker in [client.worker("jobs").concurrency(0), client.worker("jobs").prefetch(u32::MAX)] {
-        assert!(matches!(run(worker).await, Error::Usage(text) if text.contains("concurrency")));
+    let jobs = || client.worker("jobs");
+    for (worker, option) in [
+        (jobs().concurrency(0), "concurrency"),
+        (jobs().prefetch(u32::MAX), "prefetch"),
+        (jobs().lease(Duration::ZERO), "lease"),
+    ] {
+        assert!(matches!(run(worker).await, Error::Usage(text) if text.contains(option)));
     }
     assert_eq!(run(client.worker("jobs").group("missing")).await.code(), Some(Code::NoGroup));
-    assert!(run(client.worker("jobs").lease(Duration::ZERO)).await.to_string().contains("LEASE"));
     let (error, ()) = tokio::join!(run(client.worker("jobs")), client.shutdown());
     assert_eq!(error, Error::Closed);
 }

@@ -78,6 +78,7 @@ mod tests {
                     value: Some(value.clone()),
                     id: 0,
                     topic: None,
+                    body_crc: None,
                 },
             );
             cache.put((Bytes::new(), job), known);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
-use crate::decode::{Fields, bytes, number, optional};
+use crate::decode::{Fields, bytes, number, optional, small_number};
 use crate::error::Error;
 
 /// The entry of a child has room for a reason.
@@ -41,6 +41,8 @@ pub(crate) struct Entry {
     pub(crate) id: u64,
     /// Only of a child that is done without a value.
     pub(crate) topic: Option<Bytes>,
+    /// Only of a child that was published at level 9 or later.
+    pub(crate) body_crc: Option<u32>,
 }
 
 impl Entry {
@@ -69,6 +71,7 @@ impl Entry {
             value: optional(fields.take("value"), bytes)?.map(|value| Bytes::copy_from_slice(&value)),
             id: optional(fields.take("id"), number)?.unwrap_or(0),
             topic: None,
+            body_crc: optional(fields.take("body_crc"), small_number)?,
         };
         if entry.state == State::Done && entry.value.is_none() {
             entry.topic = optional(fields.take("topic"), bytes)?.map(|topic| Bytes::copy_from_slice(&topic));

@@ -3,7 +3,9 @@
 //! Invariant: a write runs to its end even if the handler drops its future, because the reply can
 //! end the delivery. The next call and the answer of the delivery wait for it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,14 +21,13 @@ use super::entries::{CHILD_BYTES_MIN, Entries, Entry, Kind, State};
 use crate::decode::{Fields, bytes, list};
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::tasks::commits::{is_from_handler, warn_of_dropped_messages};
 use crate::tasks::error::TaskError;
 use crate::tasks::format::{FAILED_PREFIX, beside};
 use crate::tasks::guard::CallGuard;
 use crate::tasks::lease::JobLease;
 use crate::transaction::Transaction;
 use crate::transport::{Request, RetryPolicy};
-use crate::worker::commits::releasing;
+use crate::worker::commits::{is_from_handler, releasing};
 use crate::worker::rules::outcome::Outcome;
 
 /// Fewer entries are read so quickly that they need no place in the worker's cache.
@@ -48,8 +49,6 @@ struct Stored {
     known: Known,
     /// The other entries that this delivery has read or written.
     fresh: Entries,
-    /// With a new entry, the cluster forgets the failures of the job.
-    has_progressed: bool,
     /// The name and the reason of each failure that the handler has got, until it is stored.
     failures: Vec<(String, String)>,
 }
@@ -58,6 +57,7 @@ struct Stored {
 pub(in crate::tasks) struct NewChild {
     pub(in crate::tasks) name: String,
     pub(in crate::tasks) body_bytes: usize,
+    pub(in crate::tasks) body_crc: u32,
     /// The arguments of its PUB, without PARENT.
     pub(in crate::tasks) args: Vec<Bytes>,
 }
@@ -68,7 +68,7 @@ impl StepStore {
         // After a restore, the cache can have more than the job.
         let known = if lease.row.entries < CACHED_ENTRIES_MIN { Known::default() } else { known };
         let stored = Mutex::new(Stored { is_loaded, known, ..Stored::default() });
-        Self { lease, guard: CallGuard::default(), turn: Arc::default(), stored }
+        Self { guard: CallGuard::new(Arc::clone(&lease.delivery)), lease, turn: Arc::default(), stored }
     }
 
     pub(crate) fn entry(&self, kind: Kind, name: &str) -> Option<Entry> {
@@ -90,9 +90,22 @@ impl StepStore {
         all.map(|(name, entry)| (name.clone(), entry.clone())).collect()
     }
 
-    /// The failures of the job, as the cluster counts them now.
-    pub(crate) fn failures(&self) -> u32 {
-        if self.stored.lock().has_progressed { 0 } else { self.lease.row.message.failures }
+    /// Returns the number and the CRC of each child whose name is `prefix` and a number.
+    pub(crate) fn numbered_children(&self, prefix: &str) -> BTreeMap<usize, Option<u32>> {
+        let (stored, overlap) = (self.stored.lock(), self.guard.overlap.lock());
+        let all = stored.known.entries.iter().chain(stored.fresh.iter());
+        let numbered = all.filter(|(_, entry)| entry.kind == Kind::Child).filter_map(|(name, entry)| {
+            let digits = name.strip_prefix(prefix).filter(|_| !overlap.is_claimed(name))?;
+            let number: usize = digits.parse().ok()?;
+            (number.to_string() == digits).then_some((number, entry.body_crc))
+        });
+        numbered.collect()
+    }
+
+    /// Returns whether the handler has got the failure of a child, which is not stored yet.
+    pub(crate) fn has_caught_child(&self) -> bool {
+        let failures = self.stored.lock().failures.clone();
+        failures.iter().any(|(name, _)| self.entry(Kind::Child, name).is_some())
     }
 
     pub(crate) fn note_failure(&self, name: &str, reason: &str) {
@@ -168,6 +181,10 @@ impl StepStore {
         transaction: Transaction,
         locks: Vec<KeptLock>,
     ) -> Result<Option<Outcome>, TaskError> {
+        let transaction = self
+            .lease
+            .prepare(transaction, name, !locks.is_empty())
+            .map_err(|mistake| self.guard.decide(mistake))?;
         let name = name.to_owned();
         self.write(|store, dropped| async move {
             let failure = if transaction.is_empty() && locks.is_empty() {
@@ -224,7 +241,6 @@ impl StepStore {
         let handler_commands = transaction.commands.len();
         let transaction = releasing(transaction, &locks).command(self.step_command(name, &value));
         let result = self.until_room(|| transaction.exec()).await;
-        warn_of_dropped_messages(&transaction, &result);
         let is_stored =
             |error: &Error| error.has_cause(Cause::StepStored) && !is_from_handler(error, handler_commands);
         if result.as_ref().is_err_and(is_stored) {
@@ -240,20 +256,27 @@ impl StepStore {
 
     /// The cluster has this step already, as after a lost reply, and its value counts.
     async fn read_earlier_step(&self) -> Result<(), TaskError> {
-        self.stored.lock().has_progressed = true;
+        self.lease.has_progressed.store(true, Ordering::Relaxed);
         self.read(false).await
     }
 
     fn note_step(&self, name: &str, value: Bytes) {
         self.note(
             name.into(),
-            Entry { kind: Kind::Step, state: State::Done, value: Some(value), id: 0, topic: None },
+            Entry {
+                kind: Kind::Step,
+                state: State::Done,
+                value: Some(value),
+                id: 0,
+                topic: None,
+                body_crc: None,
+            },
         );
     }
 
     fn note(&self, name: String, entry: Entry) {
         let mut stored = self.stored.lock();
-        stored.has_progressed |= stored.fresh.get(entry.kind, &name).is_none();
+        self.lease.has_progressed.fetch_or(stored.fresh.get(entry.kind, &name).is_none(), Ordering::Relaxed);
         stored.fresh.insert(name, entry);
     }
 
@@ -321,7 +344,14 @@ impl StepStore {
         };
         self.note(
             child.name,
-            Entry { kind: Kind::Child, state: State::Open, value: None, id: id.unsigned_abs(), topic: None },
+            Entry {
+                kind: Kind::Child,
+                state: State::Open,
+                value: None,
+                id: id.unsigned_abs(),
+                topic: None,
+                body_crc: Some(child.body_crc),
+            },
         );
         Ok(())
     }
@@ -368,12 +398,7 @@ impl StepStore {
         &self,
         send: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let Self { lease, guard, .. } = self;
-        lease
-            .deliveries
-            .committer
-            .until_room(lease.client(), &lease.job, || guard.check_open().is_ok(), send)
-            .await
+        self.lease.until_room(|| self.guard.check_open().is_ok(), send).await
     }
 }
 

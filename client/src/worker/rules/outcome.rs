@@ -12,30 +12,27 @@ pub(crate) enum Outcome {
     /// The transaction has included the ACK.
     Committed,
     /// QWAIT has ended the delivery.
-    #[cfg(feature = "tasks")]
     Waiting,
     /// The cluster has said that the delivery is over.
-    #[cfg(feature = "tasks")]
     Lost,
-    /// The worker stops, the commit had a conflict, or its result is unknown.
+    /// The worker stops, or the commit had a conflict.
     Returned,
+    /// The worker cannot tell whether a commit has taken effect. If so, its NACK changes nothing.
+    Unknown(String),
     Postponed(Duration),
     /// A lock of the job was lost, or has met a deadlock.
     LockLost(String),
     /// The job has not got a lock within the `lock_wait` of its app.
-    #[cfg(feature = "tasks")]
     LockBusy(Duration, String),
     NoRoom(String),
     Retry(Duration, String),
     Failed(String),
     /// The library has found a mistake, or the handler has not caught a failure for good.
-    #[cfg_attr(not(feature = "tasks"), allow(dead_code, reason = "only tasks have such rejections"))]
     Rejected(String),
     /// The application's own `Reject`, which is a decision and no error.
     RejectedByHandler(String),
 }
 
-#[cfg(feature = "tasks")]
 impl Outcome {
     /// The name that all libraries use.
     pub(crate) fn kind(&self) -> &'static str {
@@ -44,6 +41,7 @@ impl Outcome {
             Self::Waiting => "waiting",
             Self::Lost => "lost",
             Self::Returned => "returned",
+            Self::Unknown(_) => "unknown",
             Self::Postponed(_) => "postponed",
             Self::LockLost(_) => "lock_lost",
             Self::LockBusy(..) => "lock_busy",
@@ -77,12 +75,10 @@ pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, ran
     let nack = Nack::default();
     Some(match outcome {
         Outcome::Committed => return None,
-        #[cfg(feature = "tasks")]
         Outcome::Waiting | Outcome::Lost => return None,
-        Outcome::Returned => nack.keep(),
+        Outcome::Returned | Outcome::Unknown(_) => nack.keep(),
         Outcome::Postponed(delay) => nack.keep().delay(delay),
         Outcome::LockLost(_) => nack.keep().delay(doubled_delay(0, random)),
-        #[cfg(feature = "tasks")]
         Outcome::LockBusy(delay, reason) => nack.keep().delay(delay).reason(reason),
         Outcome::NoRoom(reason) => {
             nack.keep().delay(doubled_delay(attempt.saturating_sub(1), random)).reason(reason)

@@ -7,7 +7,6 @@ use quorate_protocol::reply::Reply;
 use serde_json::Value;
 
 use super::decision::Decision;
-use super::lock_waits::LockWaits;
 use super::outcome::{Outcome, nack_for};
 use super::overlap::Overlap;
 use super::prefetch::{Limits, Prefetch, RunningJob, fetch_count};
@@ -79,35 +78,6 @@ fn each_outcome_gets_the_nack_of_its_vector() {
             reason: wanted["reason"].as_str().map(|reason| reason.to_owned().into()),
         });
         assert_eq!(format!("{nack:?}"), format!("{expected:?}"), "{}", case["name"]);
-    }
-}
-
-#[test]
-fn jobs_wait_for_locks_as_the_vectors_say() {
-    let start = crate::clock::now();
-    for case in cases("lock_waits") {
-        let mut waits = LockWaits::default();
-        for call in items(&case["calls"]) {
-            let time = |name: &str| millis(&call[name]).unwrap_or_default();
-            let check_time = |time: Duration| check(&case, call, u64::try_from(time.as_millis()).unwrap());
-            let lock = call["lock"].as_str().unwrap_or_default().as_bytes();
-            let now = start + time("now_ms");
-            match call["call"].as_str().unwrap() {
-                "begin_wait" => check_time(waits.begin_wait(lock, time("lock_wait_ms"), now)),
-                "note_grant" => waits.note_grant(lock),
-                "note_refusal" => {
-                    let token = call["token"].as_u64().unwrap();
-                    let random = call["random"].as_f64().unwrap();
-                    check_time(waits.note_refusal(lock, time("waited_ms"), token, now, random));
-                }
-                "begin_long_wait" => {
-                    let slots = call["slots"].as_u64().unwrap().try_into().unwrap();
-                    check(&case, call, waits.begin_long_wait(slots, call["is_full"] == true, now));
-                }
-                "end_long_wait" => waits.end_long_wait(),
-                other => panic!("unknown call {other}"),
-            }
-        }
     }
 }
 

@@ -88,7 +88,8 @@ impl TaskState {
 
 #[derive(Default)]
 pub(crate) struct Turns {
-    concurrency: usize,
+    /// It includes the slots that are lent, and is 0 while a suspect holds the others up.
+    pub(crate) concurrency: usize,
     check_at: Option<Instant>,
     tasks: Vec<TaskState>,
     line: Vec<usize>,

@@ -1,5 +1,7 @@
 //! Children, their failures and their limits.
 
+use std::collections::HashSet;
+
 use quorate_client::Set;
 use quorate_client::tasks::{Reject, Submit, Task, TaskError};
 
@@ -89,4 +91,34 @@ async fn no_child_is_published_if_one_is_wrong_or_too_many() {
         assert_like(&shop.run(&worker, body).await, end);
         assert!(shop.client.peek("numbers", 1).await.unwrap().is_empty());
     }
+}
+
+#[tokio::test]
+async fn bodies_whose_json_has_a_random_order_keep_their_children() {
+    static SUMS: Task<HashSet<u32>, u32> = Task::new("{shop}sums", HOUR);
+    let shop = Shop::start().await;
+    tokio::spawn(shop.client.task(&SUMS).worker(async |_, set| anyhow::Ok(set.iter().sum())).run());
+    let worker = shop.worker(async |mut job, _| {
+        let children = job.spawn_many("sum", &SUMS, &[HashSet::from([1]), HashSet::from_iter(0..20)]).await?;
+        job.sleep("pause", MOMENT).await?;
+        Ok(format!("{} {}", job.result(&children[0]).await?, job.result(&children[1]).await?))
+    });
+    assert_like(&shop.run(&worker, 0).await, "*committed: 1 190");
+}
+
+#[tokio::test]
+async fn redrive_leaves_a_child_for_which_its_parent_has_compensated_at_its_end() {
+    let shop = Shop::start().await;
+    let worker = shop.worker(async |mut job, _| {
+        let child = job.spawn("part", &PARTS, &0).await?;
+        job.receive("go", None).await?;
+        Ok(job.result(&child).await.unwrap_or("refunded".into()))
+    });
+    let job = shop.submit(0).await;
+    worker.run_until_empty().await.unwrap();
+    let parts = shop.client.task(&PARTS).worker(async |_, _| Err(Reject::new("sold out")));
+    parts.run_until_empty().await.unwrap();
+    job.send(&"go".into()).await.unwrap();
+    assert_eq!(shop.finish(&worker, &job).await, "waiting committed: refunded");
+    assert_eq!(shop.client.redrive("{shop}parts.dlq").await, Ok(0));
 }

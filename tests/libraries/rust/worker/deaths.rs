@@ -57,14 +57,14 @@ async fn a_plain_worker_logs_only_its_last_retry() {
 }
 
 #[tokio::test]
-async fn a_panic_outside_the_handler_is_logged() {
+async fn a_panic_in_the_text_of_an_error_fails_its_job() {
     #[derive(Debug, thiserror::Error)]
     #[error("{}", .0[0])]
     struct Unprintable(Vec<u8>);
 
     let shop = Shop::start().await;
     shop.client.publish("jobs", "", Publish::default()).await.unwrap();
-    let is_logged = shop.logs.wait_for("a job was not acknowledged");
+    let is_logged = shop.logs.wait_for("has failed cause=\"panic: index out");
     let worker = shop.client.worker("jobs");
     soon(worker.run_until(is_logged, async |_| Err(Unprintable(Vec::new()).into()))).await.unwrap();
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::testing::TestNode;
-use quorate_client::{Client, Fetch, Job, JobLock, Lock, Publish};
+use quorate_client::{Client, Fetch, Job, JobLock, Lock, Publish, Set};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
@@ -74,7 +74,7 @@ async fn two_calls_for_a_free_lock_both_get_it_on_a_slow_network() {
 }
 
 #[tokio::test]
-async fn a_worker_stops_during_its_first_subscription_and_the_next_one_works() {
+async fn a_worker_stops_during_its_first_fetch_and_the_next_one_works() {
     let node = TestNode::start();
     let (proxy, client) = Proxy::start(&node).await;
     client.publish("jobs", "a", Publish::default()).await.unwrap();
@@ -95,4 +95,58 @@ async fn the_handler_of_a_dead_letter_locks_in_the_shard_of_its_topic() {
         let token = running_job(&client, dead_letters).await.lock(topic).await.unwrap();
         assert_eq!(client.is_held(topic, token).await, Ok(true));
     }
+}
+
+#[tokio::test]
+async fn a_key_that_was_read_under_a_released_lock_is_written_only_if_it_is_watched() {
+    let (_node, client) = start().await;
+    for body in ["blind", "watched", "other key"] {
+        client.publish("jobs", body, Publish::default()).await.unwrap();
+    }
+    let is_empty = wait_until(async || client.peek("jobs", 1).await.unwrap().is_empty());
+    let deposit = async |job: Job| {
+        let lock = job.client().lock("account", Lock::owned_by("me")).await?.ok_or("a free lock")?;
+        let version = job.client().get_versioned("balance").await?.map_or(0, |(_, version)| version);
+        lock.unlock().await?;
+        let transaction = if job.body == "watched" {
+            job.transaction().watch("balance", version)
+        } else {
+            job.transaction()
+        };
+        let key = if job.body == "other key" { "note" } else { "balance" };
+        Ok(transaction.set(key, job.body.clone(), Set::default()))
+    };
+    client.worker("jobs").run_until(is_empty, deposit).await.unwrap();
+    let [dead] = &client.fetch("jobs.dlq", Fetch::default().count(9)).await.unwrap()[..] else { panic!() };
+    assert_eq!(dead.body, "blind");
+    assert!(dead.dead_letter.clone().unwrap().reason.unwrap().ends_with(b"job.lock"));
+    assert_eq!(client.get("balance").await, Ok(Some("watched".into())));
+}
+
+#[tokio::test]
+async fn a_suspect_waits_for_the_jobs_of_another_worker_in_its_process() {
+    let (node, client) = start().await;
+    let id = client.publish("crashes", "", Publish::default()).await.unwrap();
+    for _ in 0..2 {
+        let crashing = node.client().await;
+        crashing.fetch("crashes", Fetch::default().block(HOUR)).await.unwrap();
+        crashing.shutdown().await;
+    }
+    client.publish("jobs", "", Publish::default()).await.unwrap();
+    let other = running_job(&client, "jobs").await;
+    let end_other = async {
+        wait_until(async || {
+            client.job_info("crashes", id).await.unwrap().unwrap().groups[0].attempt == Some(3)
+        })
+        .await;
+        client.remove_jobs("jobs", &[other.id]).await.unwrap();
+    };
+    let (other_was_over, ()) = tokio::join!(
+        async {
+            running_job(&client, "crashes").await;
+            other.is_over()
+        },
+        end_other
+    );
+    assert!(other_was_over);
 }

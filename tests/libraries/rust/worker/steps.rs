@@ -176,9 +176,7 @@ async fn events_have_the_spans_of_their_job_and_step() {
 async fn a_worker_warns_once_of_each_probable_mistake() {
     let shop = Shop::start().await;
     let worker = shop.worker(async |mut job, _| {
-        job.transaction(|tx| {
-            tx.submit(&PARTS, &0, Submit::default()).submit(&ORDERS, &0, Submit::named("own"))
-        });
+        job.transaction(|tx| tx.submit(&PARTS, &0, Submit::default()));
         job.sleep("a", MOMENT).await?;
         job.sleep("b", MOMENT).await?;
         let context = job.context();
@@ -188,9 +186,8 @@ async fn a_worker_warns_once_of_each_probable_mistake() {
         });
         Ok("done".into())
     });
-    let job = shop.orders.submit(&0, Submit::named("own")).await.unwrap();
-    assert_eq!(shop.finish(&worker, &job).await, "waiting waiting committed: done");
-    for phrase in ["is sent only when the job finishes", "with its own name", "have no effect"] {
+    assert_eq!(shop.run(&worker, 0).await, "waiting waiting committed: done");
+    for phrase in ["is sent only when the job finishes", "have no effect"] {
         assert_eq!(shop.logs.text().matches(phrase).count(), 1, "{phrase}");
     }
     assert_eq!(shop.counter("late").await, 0);

@@ -105,5 +105,5 @@ async fn none_comes_only_with_a_closed_inbox() {
     job.time_out_receive().await.unwrap();
     job.send(&"second".into()).await.unwrap();
     assert_eq!(shop.finish(&worker, &job).await, "waiting committed: first second -");
-    assert_like(&shop.logs.text(), "*is dropped, because that job is gone");
+    assert_eq!(shop.client.peek("{shop}orders.dlq", 9).await.unwrap().len(), 1);
 }

@@ -1,34 +1,33 @@
 //! The public calls of an app, which runs many tasks with one limit and one stop.
 
-mod health;
-mod registry;
-mod run;
-mod slots;
-mod supply;
-
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
+use super::delivery::without_types;
 use super::error::{HandlerError, TaskError};
 use super::job::TaskJob;
+use super::registry::{AddedHandler, AddedSchedule, HandlerKind, Registry, text};
 use super::schedules::Schedule;
 use super::task::Task;
+use super::ticker::Ticker;
 use super::values::encode_body;
-use super::worker::{GRACE, without_types};
 use crate::client::Client;
 use crate::error::Error;
-pub use health::Health;
-use health::Status;
-pub use registry::HandlerOptions;
-use registry::{AddedHandler, AddedSchedule, Registry};
-use run::AppRun;
+use crate::transaction::Transaction;
+use crate::worker::app::{AppRun, GRACE};
+use crate::worker::health::{Health, Status};
+use crate::worker::plain::plain_handler;
+use crate::worker::settings::{HandlerOptions, Settings};
+use crate::worker::{Job, JobError};
 
-/// Runs the handlers and schedules of many tasks in one process, with one limit and one stop. It
+/// Runs the handlers of many tasks and plain topics in one process, with one limit and one stop. It
 /// needs no connection until it runs. To share it with a health probe, put it into an [`Arc`].
 ///
 /// ```no_run
@@ -52,6 +51,8 @@ use run::AppRun;
 /// - After an error or a panic, the job is retried with exponential backoff, and finally becomes a
 ///   dead letter. [`Reject`](super::Reject), [`Retry`](super::Retry) and
 ///   [`Postpone`](super::Postpone) choose other outcomes.
+/// - A job that has crashed its process twice runs alone in the next one. If it crashes that process
+///   too, it becomes a dead letter.
 /// - The app drops the future of a handler whose job was cancelled or is lost, at the time limit,
 ///   and at the end of the grace period.
 /// - Each delivery has a [`tracing`] span `job`, and each step that runs has a span `step`.
@@ -59,7 +60,7 @@ use run::AppRun;
 ///   that the leases are extended in time.
 #[must_use = "an app does nothing until `run` or `run_until` is called"]
 pub struct App {
-    registry: Registry,
+    pub(super) registry: Registry,
     concurrency: u32,
     grace: Duration,
     /// `Some` while the app runs.
@@ -100,13 +101,46 @@ impl App {
         F: Future<Output = Result<R, E>> + Send + 'static,
         E: HandlerError<Kind>,
     {
-        let handler = without_types(handler);
-        self.registry.handlers.push(AddedHandler { task: task.declaration(), options, handler });
+        let task = task.declaration();
+        let topic = task.topic.clone();
+        self.registry.handlers.push(AddedHandler {
+            topic,
+            options,
+            kind: HandlerKind::Task(task, without_types(handler)),
+        });
+        self
+    }
+
+    /// Adds the handler of a plain topic or a dead-letter queue, as for a [`Worker`](crate::Worker).
+    pub fn topic_handler<F>(
+        self,
+        topic: impl Into<Bytes>,
+        handler: impl Fn(Job) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+    {
+        self.topic_handler_with(topic, handler, HandlerOptions::default())
+    }
+
+    /// Like [`App::topic_handler`], with options. A topic can have one handler for each
+    /// [group](HandlerOptions::group).
+    pub fn topic_handler_with<F>(
+        mut self,
+        topic: impl Into<Bytes>,
+        handler: impl Fn(Job) -> F + Send + Sync + 'static,
+        options: HandlerOptions,
+    ) -> Self
+    where
+        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+    {
+        let kind = HandlerKind::Plain(plain_handler(handler));
+        self.registry.handlers.push(AddedHandler { topic: topic.into(), options, kind });
         self
     }
 
     /// Sets the options of each handler that does not set them itself, whenever it was added. They
-    /// cannot have a concurrency; see [`App::concurrency`].
+    /// cannot have a group or a concurrency; see [`App::concurrency`].
     pub fn handler_defaults(mut self, defaults: HandlerOptions) -> Self {
         self.registry.defaults = defaults;
         self
@@ -116,8 +150,7 @@ impl App {
     /// [`Client::set_topic`].
     #[must_use]
     pub fn topics(&self) -> Vec<String> {
-        let handlers = self.registry.handlers.iter();
-        handlers.map(|added| String::from_utf8_lossy(&added.task.topic).into_owned()).collect()
+        self.registry.task_topics().map(text).collect()
     }
 
     /// Submits one job with this body for each time of the schedule, however many processes run
@@ -131,7 +164,7 @@ impl App {
         B: Serialize + DeserializeOwned,
     {
         let body = encode_body(body);
-        self.registry.schedules.push(AddedSchedule { topic: task.topic().into(), schedule, body });
+        self.registry.schedules.push(AddedSchedule { topic: task.declaration().topic, schedule, body });
         self
     }
 
@@ -143,9 +176,9 @@ impl App {
         Self { concurrency: jobs, ..self }
     }
 
-    /// Runs only the tasks with these [topics](Task::topic), and their schedules. Default: all.
+    /// Runs only the handlers of these [topics](Task::topic), and their schedules. Default: all.
     pub fn only(mut self, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.registry.only = Some(topics.into_iter().map(Into::into).collect());
+        self.registry.only = Some(topics.into_iter().map(|topic| Bytes::from(topic.into())).collect());
         self
     }
 
@@ -165,16 +198,34 @@ impl App {
     /// Handles jobs until `stop` completes, and outlasts any outage of the cluster.
     ///
     /// At the stop, jobs that have not started return to their topics, without a failure. So does a
-    /// job at its next step, after the [grace](App::grace), or when this future is dropped. The app
-    /// can then run again, also with another client.
+    /// job at its next step, after the [grace](App::grace), or when this future is dropped, and one
+    /// that fails unexpectedly during the grace. The app can then run again, also with another client.
     ///
     /// # Errors
     /// At the start, if a handler, a schedule or an option is wrong, or the app is already running.
     /// Later, if the login or a permission is refused, or the client is closed. All tasks then stop
     /// in the same way.
     pub async fn run_until(&self, client: &Client, stop: impl Future) -> Result<(), TaskError> {
-        let (run, _running) = self.start(client)?;
-        run.until(stop).await
+        let (mut run, schedules, _running) = self.start(client)?;
+        let mut tickers = JoinSet::new();
+        for (mut task, mut ticker) in schedules {
+            ticker.client = run.connections.next();
+            task.client = ticker.client.clone();
+            tickers.spawn(async move {
+                match task.wait_for_set_up().await {
+                    Ok(()) => ticker.run().await,
+                    Err(error) => error,
+                }
+            });
+        }
+        // The schedules end with this future, so they submit no job during the grace.
+        let stop = async move {
+            tokio::select! {
+                _ = stop => Ok(()),
+                Some(ended) = tickers.join_next() => Err(ended.unwrap_or(Error::Closed)),
+            }
+        };
+        Ok(run.until(stop).await?)
     }
 
     /// For tests: handles jobs until no task has one that is ready or running, including children
@@ -187,8 +238,12 @@ impl App {
     /// an unexpected error with [`TaskError::DeliveryFailed`]. A handler's own
     /// [`Reject`](super::Reject) is no error.
     pub async fn run_until_empty(&self, client: &Client) -> Result<(), TaskError> {
-        let (run, _running) = self.start(client)?;
-        run.until_empty().await
+        let (run, _, _running) = self.start(client)?;
+        match run.until_empty().await? {
+            Some(failure) if failure.is_final => Err(TaskError::JobFailed { reason: failure.reason }),
+            Some(failure) => Err(TaskError::DeliveryFailed { reason: failure.reason }),
+            None => Ok(()),
+        }
     }
 
     /// Says whether the app is alive and ready, for a liveness and a readiness probe. It waits up
@@ -201,20 +256,31 @@ impl App {
         }
     }
 
-    fn start(&self, client: &Client) -> Result<(AppRun, Running<'_>), TaskError> {
-        let tasks = self.registry.tasks(client, self.concurrency)?;
+    pub(super) fn start(
+        &self,
+        client: &Client,
+    ) -> Result<(AppRun, Vec<(Settings, Ticker)>, Running<'_>), TaskError> {
+        if self.concurrency == 0 {
+            return Err(Error::Usage("concurrency must be at least 1".into()).into());
+        }
+        let (handlers, schedules) = self.registry.select(client)?;
         let mut status = self.status.lock();
         if status.is_some() {
             return Err(Error::Usage("the app is already running; wait until it has stopped".into()).into());
         }
-        let run = AppRun::new(client, tasks, self.concurrency, self.grace);
+        let run = AppRun::new(client, handlers, self.concurrency, self.grace);
         *status = Some(Arc::clone(&run.status));
-        Ok((run, Running(self)))
+        Ok((run, schedules, Running(self)))
+    }
+
+    /// Returns an app with the same handlers and options, which does not run.
+    pub(super) fn copy(&self) -> Self {
+        Self { registry: self.registry.clone(), status: Mutex::default(), ..*self }
     }
 }
 
 /// The app counts as running until this value is dropped.
-struct Running<'a>(&'a App);
+pub(super) struct Running<'a>(&'a App);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
@@ -230,7 +296,7 @@ impl Default for App {
 
 impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let topics: Vec<_> = self.registry.handlers.iter().map(|added| &added.task.topic).collect();
+        let topics: Vec<_> = self.registry.handlers.iter().map(|added| &added.topic).collect();
         f.debug_struct("App").field("topics", &topics).finish_non_exhaustive()
     }
 }

@@ -1,36 +1,73 @@
-//! Sends the FETCHes of one task.
+//! Sends the FETCHes of one handler, and reads their replies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::lease::Fetched;
+use super::answer::Answer;
+use super::identity::{IDENTITY_HEADER, Identity};
+use super::settings::Settings;
 use crate::arguments::{flag, millis, option, option_bytes};
 use crate::client::Client;
 use crate::clock::{now, wall_time};
-use crate::decode::{Fields, list, optional};
+use crate::decode::{Fields, bytes, list, number, optional};
 use crate::error::Error;
 use crate::message::Message;
-use crate::topic_setup::is_full;
+use crate::topic_setup::{Retention, is_full};
 use crate::transport::{Request, RetryPolicy};
-use crate::worker::answer::Answer;
-use crate::worker::presence::worker_name;
-use crate::worker::rules::prefetch::Limits;
 
 /// After the runtime was blocked, late commits get this time before the next FETCH.
 const LATE_COMMIT_PAUSE: Duration = Duration::from_millis(100);
 const FULL_NODE_PAUSE: Duration = Duration::from_secs(1);
 
+/// A delivery of FETCH with FULL.
+pub(super) struct Fetched {
+    pub(super) message: Message,
+    pub(super) row: Row,
+}
+
+/// The fields of a delivery that only a worker uses.
+pub(crate) struct Row {
+    pub(crate) name: Option<Bytes>,
+    pub(crate) identity: Identity,
+    pub(crate) entries: u64,
+    pub(crate) is_child: bool,
+    pub(crate) retention: Retention,
+    /// 1 if the job should run alone, 2 if it must, and otherwise 0.
+    pub(super) suspect: u64,
+}
+
+impl Fetched {
+    fn decode(topic: Bytes, group: Option<Bytes>, reply: Reply) -> Result<Self, Error> {
+        let mut fields = Fields::of(reply)?;
+        let mut message = Message::take_from(topic, group, &mut fields)?;
+        // A handler that passes its headers on must not give two jobs the same idempotency keys.
+        let identity = match message.headers.remove(IDENTITY_HEADER).filter(|header| !header.is_empty()) {
+            Some(header) => Identity::Child(header),
+            None => Identity::Root { salt: number(fields.take("salt"))?, first_id: message.first_id },
+        };
+        let row = Row {
+            identity,
+            retention: Retention::take_from(&mut fields),
+            name: optional(fields.take("name"), bytes)?,
+            entries: optional(fields.take("steps"), number)?.unwrap_or(0),
+            is_child: fields.take("parent") != Reply::Nil,
+            suspect: optional(fields.take("suspect"), number)?.unwrap_or(0),
+        };
+        Ok(Self { message, row })
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Consumer {
     pub(super) client: Client,
     topic: Bytes,
+    pub(super) group: Option<Bytes>,
     pub(super) lease: Duration,
     pub(super) is_detached: bool,
     /// What leases and events show of this process.
@@ -42,13 +79,14 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(client: Client, topic: Bytes, lease: Duration, is_detached: bool) -> Self {
+    pub(super) fn new(settings: &Settings, name: Bytes) -> Self {
         Self {
-            client,
-            topic,
-            lease,
-            is_detached,
-            name: worker_name(""),
+            client: settings.client.clone(),
+            topic: settings.topic.clone(),
+            group: settings.options.group.clone(),
+            lease: settings.lease(),
+            is_detached: settings.options.is_detached,
+            name,
             told_connection: Arc::default(),
             stop: CancellationToken::new(),
         }
@@ -56,7 +94,7 @@ impl Consumer {
 
     /// Returns no jobs after an error that may pass.
     pub(super) async fn fetch(self, count: usize, block: Duration) -> Result<Vec<Fetched>, Error> {
-        let Self { client, topic, stop, .. } = &self;
+        let Self { client, topic, group, stop, .. } = &self;
         let connection = client.connections();
         if self.told_connection.load(Ordering::Relaxed) != connection {
             // After an error, the worker learns of a removal at its next renewal.
@@ -68,7 +106,8 @@ impl Consumer {
         if stop.is_cancelled() {
             return Ok(Vec::new());
         }
-        let mut args = vec![topic.clone(), "FULL".into()];
+        let mut args = vec![topic.clone(), "FULL".into(), "ISOLATE".into()];
+        option_bytes(&mut args, "GROUP", group.clone());
         option(&mut args, "COUNT", Some(count));
         option(&mut args, "BLOCK", Some(millis(block)));
         option(&mut args, "LEASE", Some(millis(self.lease)));
@@ -87,7 +126,9 @@ impl Consumer {
         let request = Request { wait: block, ..Request::new("FETCH", args, policy) };
         match client.send_until(request, withdrawal).await {
             Ok(reply) => {
-                let jobs = optional(reply, |rows| list(rows, |row| Fetched::decode(topic.clone(), row)))?;
+                let jobs = optional(reply, |rows| {
+                    list(rows, |row| Fetched::decode(topic.clone(), group.clone(), row))
+                })?;
                 return Ok(jobs.unwrap_or_default());
             }
             Err(_) if stop.is_cancelled() => {}
@@ -117,10 +158,6 @@ impl Consumer {
 
     pub(super) async fn info(self) -> Option<Reply> {
         self.client.send("QINFO", vec![self.topic], RetryPolicy::Read).await.ok()
-    }
-
-    pub(super) async fn limits(self) -> Option<Limits> {
-        Some(Limits::of(Fields::of(self.info().await?).unwrap_or_default(), DEFAULT_GROUP))
     }
 
     pub(super) fn give_back(&self, delivery: Message) {

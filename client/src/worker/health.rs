@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::sync::{Arc, OnceLock};
+use std::pin::Pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,18 +11,17 @@ use parking_lot::Mutex;
 use quorate_protocol::reply::Code;
 use tokio::time::{Instant, timeout};
 
+use super::settings::Settings;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
-use crate::tasks::delivery::Handler;
-use crate::tasks::worker::Settings;
 use crate::transport::RetryPolicy;
 
 /// Kubernetes gives a probe one second.
 const READY_WITHIN: Duration = Duration::from_millis(800);
 const BLOCKED_FOR_MAX: Duration = Duration::from_secs(10);
 
-/// What [`App::health`](super::App::health) has found.
+/// What `App::health` has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
@@ -36,13 +36,13 @@ pub struct Health {
 }
 
 impl Health {
-    pub(super) fn not_alive(reason: String) -> Self {
+    pub(crate) fn not_alive(reason: String) -> Self {
         Self { alive: false, ready: false, reason: Some(reason) }
     }
 }
 
 /// What one run of an app tells its probes.
-pub(super) struct Status {
+pub(crate) struct Status {
     client: Client,
     first_topic: Bytes,
     topics_to_set_up: Mutex<BTreeSet<Bytes>>,
@@ -72,8 +72,8 @@ impl Drop for PollGuard<'_> {
 }
 
 impl Status {
-    pub(super) fn new(client: Client, tasks: &[Settings]) -> Self {
-        let topics = tasks.iter().map(|task| task.setup.task.topic.clone());
+    pub(super) fn new(client: Client, handlers: &[Settings]) -> Self {
+        let topics = handlers.iter().map(|handler| handler.topic.clone());
         Self {
             client,
             first_topic: topics.clone().next().unwrap_or_default(),
@@ -91,26 +91,23 @@ impl Status {
         _ = self.stop.set(cause);
     }
 
-    /// Wraps the handler of a task. If it blocks its thread, only a restart can end it.
-    pub(super) fn watched_handler(self: &Arc<Self>, task: &Settings) -> Handler {
-        let handler = Arc::clone(&task.handler);
-        let Some(time_limit) = task.time_limit else { return handler };
-        let status = Arc::clone(self);
-        Arc::new(move |job| {
-            let status = Arc::clone(&status);
-            let topic = job.store.lease.job.topic.clone();
-            let handler = Arc::clone(&handler);
-            let mut running = Box::pin(async move { handler(job).await });
-            Box::pin(poll_fn(move |cx| {
-                let poll = Poll { started_at: now(), time_limit, topic: topic.clone() };
-                status.polls.lock().push(poll.clone());
-                let _guard = PollGuard(&status, poll);
-                running.as_mut().poll(cx)
-            }))
+    /// Runs a handler with a time limit. If it blocks its thread, only a restart can end it.
+    pub(super) async fn watch<T>(
+        &self,
+        topic: &Bytes,
+        time_limit: Duration,
+        mut handler: impl Future<Output = T> + Unpin,
+    ) -> T {
+        poll_fn(|cx| {
+            let poll = Poll { started_at: now(), time_limit, topic: topic.clone() };
+            self.polls.lock().push(poll.clone());
+            let _guard = PollGuard(self, poll);
+            Pin::new(&mut handler).poll(cx)
         })
+        .await
     }
 
-    pub(super) async fn health(&self) -> Health {
+    pub(crate) async fn health(&self) -> Health {
         if let Some(reason) = self.why_not_alive() {
             return Health::not_alive(reason);
         }

@@ -1,14 +1,13 @@
-//! The fetched jobs of one task that wait for a slot.
+//! The fetched jobs of one handler that wait for a slot.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::consumer::Consumer;
-use super::lease::Fetched;
+use super::consumer::{Consumer, Fetched};
+use super::rules::prefetch::{Prefetch, RunningJob, fetch_count};
 use crate::message::Message;
-use crate::worker::rules::prefetch::{Prefetch, RunningJob, fetch_count};
 
 const READY_BYTES_MAX: usize = 16 << 20;
 const READY_FOR_MAX: Duration = Duration::from_secs(1);
@@ -24,6 +23,8 @@ struct Ready {
 pub(super) struct ReadyJobs {
     pub(super) consumer: Consumer,
     pub(super) prefetch: Prefetch,
+    /// The program has chosen how many jobs to fetch ahead. These wait for as long as they must.
+    pub(super) fixed_ahead: Option<usize>,
     jobs: VecDeque<Ready>,
     size_bytes: usize,
     /// So many jobs of the last FETCH are for free slots.
@@ -38,10 +39,11 @@ pub(super) enum Requeue {
 }
 
 impl ReadyJobs {
-    pub(super) fn new(consumer: Consumer) -> Self {
+    pub(super) fn new(consumer: Consumer, fixed_ahead: Option<usize>) -> Self {
         Self {
             consumer,
             prefetch: Prefetch::default(),
+            fixed_ahead,
             jobs: VecDeque::new(),
             size_bytes: 0,
             fetched_for_slots: 0,
@@ -68,12 +70,12 @@ impl ReadyJobs {
             self.size_bytes += job.message.body.len();
             // QINFO shows no tenants if it comes between their jobs.
             self.prefetch.has_tenants |= job.message.tenant.is_some();
-            self.jobs.push_back(Ready {
-                job,
-                received_at,
-                connection,
-                is_ahead: at >= self.fetched_for_slots,
-            });
+            let is_suspect = job.row.suspect > 0;
+            let is_ahead = at >= self.fetched_for_slots && self.fixed_ahead.is_none();
+            // A suspect would have to wait for each job that starts before it.
+            let place = if is_suspect { 0 } else { self.jobs.len() };
+            self.jobs
+                .insert(place, Ready { job, received_at, connection, is_ahead: is_ahead && !is_suspect });
         }
     }
 
