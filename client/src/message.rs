@@ -56,11 +56,6 @@ impl Message {
         Bytes::from(format!("{}@{}", self.id, self.attempt))
     }
 
-    /// Returns whether one more failure makes the message a dead letter.
-    pub(crate) fn is_last_attempt(&self) -> bool {
-        self.max_deliver.is_some_and(|max| self.failures.saturating_add(1) >= max)
-    }
-
     /// Takes a delivery of FETCH or SUB with the option FULL.
     pub(crate) fn decode(topic: Bytes, group: Option<Bytes>, reply: Reply) -> Result<Self, Error> {
         Self::take_from(topic, group, &mut Fields::of(reply)?)

@@ -24,7 +24,7 @@ use crate::transaction::Transaction;
 use crate::worker::app::{AppRun, GRACE};
 use crate::worker::health::{Health, Status};
 use crate::worker::plain::plain_handler;
-use crate::worker::settings::{HandlerOptions, Settings};
+use crate::worker::settings::HandlerOptions;
 use crate::worker::{Job, JobError};
 
 /// Runs the handlers of many tasks and plain topics in one process, with one limit and one stop. It
@@ -90,7 +90,7 @@ impl App {
 
     /// Like [`App::handler`], with options such as a time limit.
     pub fn handler_with<B, R, M, F, E, Kind>(
-        mut self,
+        self,
         task: &Task<B, R, M>,
         handler: impl Fn(TaskJob<M>, B) -> F + Send + Sync + 'static,
         options: HandlerOptions,
@@ -102,13 +102,7 @@ impl App {
         E: HandlerError<Kind>,
     {
         let task = task.declaration();
-        let topic = task.topic.clone();
-        self.registry.handlers.push(AddedHandler {
-            topic,
-            options,
-            kind: HandlerKind::Task(task, without_types(handler)),
-        });
-        self
+        self.add(task.topic.clone(), HandlerKind::Task(task, without_types(handler)), options)
     }
 
     /// Adds the handler of a plain topic or a dead-letter queue, as for a [`Worker`](crate::Worker).
@@ -126,7 +120,7 @@ impl App {
     /// Like [`App::topic_handler`], with options. A topic can have one handler for each
     /// [group](HandlerOptions::group).
     pub fn topic_handler_with<F>(
-        mut self,
+        self,
         topic: impl Into<Bytes>,
         handler: impl Fn(Job) -> F + Send + Sync + 'static,
         options: HandlerOptions,
@@ -134,8 +128,11 @@ impl App {
     where
         F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
     {
-        let kind = HandlerKind::Plain(plain_handler(handler));
-        self.registry.handlers.push(AddedHandler { topic: topic.into(), options, kind });
+        self.add(topic.into(), HandlerKind::Plain(plain_handler(handler)), options)
+    }
+
+    pub(super) fn add(mut self, topic: Bytes, kind: HandlerKind, options: HandlerOptions) -> Self {
+        self.registry.handlers.push(AddedHandler { topic, options, kind });
         self
     }
 
@@ -208,15 +205,9 @@ impl App {
     pub async fn run_until(&self, client: &Client, stop: impl Future) -> Result<(), TaskError> {
         let (mut run, schedules, _running) = self.start(client)?;
         let mut tickers = JoinSet::new();
-        for (mut task, mut ticker) in schedules {
+        for mut ticker in schedules {
             ticker.client = run.connections.next();
-            task.client = ticker.client.clone();
-            tickers.spawn(async move {
-                match task.wait_for_set_up().await {
-                    Ok(()) => ticker.run().await,
-                    Err(error) => error,
-                }
-            });
+            tickers.spawn(ticker.run());
         }
         // The schedules end with this future, so they submit no job during the grace.
         let stop = async move {
@@ -256,10 +247,7 @@ impl App {
         }
     }
 
-    pub(super) fn start(
-        &self,
-        client: &Client,
-    ) -> Result<(AppRun, Vec<(Settings, Ticker)>, Running<'_>), TaskError> {
+    pub(super) fn start(&self, client: &Client) -> Result<(AppRun, Vec<Ticker>, Running<'_>), TaskError> {
         if self.concurrency == 0 {
             return Err(Error::Usage("concurrency must be at least 1".into()).into());
         }

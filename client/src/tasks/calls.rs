@@ -71,8 +71,10 @@ impl<'a> RunningStep<'a> {
             Err(failure) => Some(store.lease.outcome_of(failure, &locks).await),
         };
         let failure = match failure {
-            Some(outcome) => Some(store.lease.unless_stopping(outcome).await),
-            None => None,
+            Some(outcome) if store.guard.check_open().is_ok() => {
+                Some(store.lease.unless_stopping(outcome).await)
+            }
+            other => other,
         };
         self.phase = Phase::Ended;
         store.guard.check_open()?;

@@ -57,6 +57,8 @@ pub struct TaskJobInfo {
     pub parent: Option<JobParent>,
     /// The job is a child whose parent has ended or was removed.
     pub is_parent_gone: bool,
+    /// Why REDRIVE leaves this dead letter: `unread`, `caught` or `cancelled`.
+    pub no_redrive: Option<String>,
 }
 
 impl TaskJobInfo {
@@ -90,6 +92,7 @@ impl TaskJobInfo {
             is_inbox_closed: count(fields.take("inbox_closed"))? == 1,
             parent: optional(fields.take("parent"), JobParent::decode)?,
             is_parent_gone: count(fields.take("parent_gone"))? == 1,
+            no_redrive: optional(fields.take("no_redrive"), lossy_text)?,
         })
     }
 }

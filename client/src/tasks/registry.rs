@@ -48,12 +48,8 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    /// Returns the handlers to run, and each of their schedules with its handler. It also checks those
-    /// that `only` leaves out.
-    pub(super) fn select(
-        &self,
-        client: &Client,
-    ) -> Result<(Vec<Settings>, Vec<(Settings, Ticker)>), TaskError> {
+    /// Returns the handlers to run and their schedules. It also checks those that `only` omits.
+    pub(super) fn select(&self, client: &Client) -> Result<(Vec<Settings>, Vec<Ticker>), TaskError> {
         self.check().map_err(Error::Usage)?;
         let cache = Arc::new(Mutex::new(EntryCache::new()));
         let (mut handlers, mut schedules) = (Vec::new(), Vec::new());
@@ -62,7 +58,7 @@ impl Registry {
             let settings = self.settings(added, client, &cache).map_err(|error| naming(error.into()))?;
             let tickers = self.tickers(&settings).map_err(naming)?;
             if self.only.as_ref().is_none_or(|only| only.contains(&added.topic)) {
-                schedules.extend(tickers.into_iter().map(|ticker| (settings.clone(), ticker)));
+                schedules.extend(tickers);
                 handlers.push(settings);
             }
         }

@@ -12,7 +12,7 @@ use super::client::TaskClient;
 use super::delivery::without_types;
 use super::error::{HandlerError, TaskError};
 use super::job::TaskJob;
-use super::registry::{AddedHandler, AddedSchedule, HandlerKind};
+use super::registry::{AddedSchedule, HandlerKind};
 use super::schedules::Schedule;
 use super::task::Types;
 use super::values::encode_body;
@@ -43,12 +43,7 @@ impl<B, R, M> TaskClient<B, R, M> {
         E: HandlerError<Kind>,
     {
         let kind = HandlerKind::Task(self.setup.task.clone(), without_types(handler));
-        let mut app = App::new();
-        app.registry.handlers.push(AddedHandler {
-            topic: self.topic_bytes(),
-            options: HandlerOptions::default(),
-            kind,
-        });
+        let app = App::new().add(self.topic_bytes(), kind, HandlerOptions::default());
         TaskWorker { client: self.client.clone(), app, types: PhantomData }
     }
 }
@@ -59,8 +54,7 @@ impl<B> TaskWorker<B> {
         Self { app: self.app.concurrency(jobs), ..self }
     }
 
-    /// Sets the lease of a job: if this process hangs, other workers get its jobs after this time.
-    /// A handler may run for longer. Default: 30 s.
+    /// As [`HandlerOptions::lease`].
     pub fn lease(mut self, lease: Duration) -> Self {
         self.app.registry.defaults.lease = Some(lease);
         self
@@ -71,34 +65,19 @@ impl<B> TaskWorker<B> {
         Self { app: self.app.grace(grace), ..self }
     }
 
-    /// Sets how long a handler may run in one delivery. After that, its future is dropped, and the
-    /// job has failed. Waits for locks do not count. Default: no limit.
+    /// As [`HandlerOptions::time_limit`].
     pub fn time_limit(mut self, limit: Duration) -> Self {
         self.app.registry.defaults.time_limit = Some(limit);
         self
     }
 
-    /// Lets jobs go on when the client changes to another node. In return, the jobs of a dead
-    /// worker wait for the end of their lease, and each counts as a failure.
+    /// As [`HandlerOptions::detached`].
     pub fn detached(mut self) -> Self {
         self.app.registry.defaults.is_detached = true;
         self
     }
 
-    /// Submits one job with this body for each time of the schedule, however many workers have it.
-    /// Times that pass while no worker runs give one job together.
-    ///
-    /// A worker that starts with another rule for this name replaces the rule for all. When no
-    /// worker with that rule is left, the rule of those that run returns.
-    ///
-    /// ```no_run
-    /// # use quorate_client::tasks::{Schedule, TaskError, TaskWorker};
-    /// # async fn example(worker: TaskWorker<String>) -> Result<(), TaskError> {
-    /// let nightly = Schedule::cron("nightly", "0 3 * * *").time_zone("Europe/Berlin");
-    /// worker.schedule(nightly.without_overlap(), &"sales".to_owned()).run().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// As [`App::schedule`].
     pub fn schedule(mut self, schedule: Schedule, body: &B) -> Self
     where
         B: Serialize + DeserializeOwned,
@@ -116,10 +95,7 @@ impl<B> TaskWorker<B> {
         self.run_until(std::future::pending::<()>()).await
     }
 
-    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster.
-    ///
-    /// At the stop, jobs that have not begun return to the topic, without a failure. So does a job
-    /// at its next step, after the [grace](TaskWorker::grace), or when this future is dropped.
+    /// As [`App::run_until`].
     ///
     /// # Errors
     /// If a setting, a schedule, the login or a permission is refused, or the client is closed.
@@ -127,18 +103,7 @@ impl<B> TaskWorker<B> {
         self.app.run_until(&self.client, stop).await
     }
 
-    /// For tests: handles jobs until none is ready or running. It runs no schedule, and does not
-    /// wait for delayed jobs, such as one that sleeps or has just failed.
-    ///
-    /// ```no_run
-    /// # use quorate_client::tasks::{Submit, TaskClient, TaskError};
-    /// # async fn example(squares: TaskClient<u64, u64>) -> Result<(), TaskError> {
-    /// let job = squares.submit(&7, Submit::default()).await?;
-    /// squares.worker(async |_, n| Ok::<_, TaskError>(n * n)).run_until_empty().await?;
-    /// assert_eq!(job.result().await?, 49);
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// As [`App::run_until_empty`], but a job that fails is no error.
     ///
     /// # Errors
     /// As [`TaskWorker::run_until`], and also in an outage.

@@ -57,16 +57,7 @@ impl Request {
     /// Creates a request for a command of the command table.
     pub(crate) fn new(verb: &str, args: Vec<Bytes>, retry_policy: RetryPolicy) -> Self {
         let opcode = find(verb.as_bytes()).expect("the command table has this command").number;
-        Self {
-            opcode,
-            args,
-            retry_policy,
-            shard: ShardId(0),
-            wait: Duration::ZERO,
-            cancel: None,
-            reports_full_disk: false,
-            database: None,
-        }
+        Self { opcode, args, ..Self::of_words(Vec::new(), retry_policy) }
     }
 
     /// Creates a request from the name of any command and its arguments.

@@ -68,7 +68,7 @@ impl Delivery {
         result_bytes: usize,
         exec: impl Fn() -> F,
     ) -> ExecResult {
-        let is_at_risk = self.job.failures > 0 || self.job.is_last_attempt();
+        let is_at_risk = self.job.failures > 0 || self.job.max_deliver == Some(1);
         let size_bytes = result_bytes + self.job.body.len();
         let pending = if may_pend && !is_at_risk { self.run().pending.try_add(size_bytes) } else { None };
         let exec = || async {

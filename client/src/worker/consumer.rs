@@ -13,7 +13,6 @@ use super::answer::Answer;
 use super::identity::{IDENTITY_HEADER, Identity};
 use super::settings::Settings;
 use crate::arguments::{flag, millis, option, option_bytes};
-use crate::client::Client;
 use crate::clock::{now, wall_time};
 use crate::decode::{Fields, bytes, list, number, optional};
 use crate::error::Error;
@@ -65,11 +64,7 @@ impl Fetched {
 
 #[derive(Clone)]
 pub(super) struct Consumer {
-    pub(super) client: Client,
-    topic: Bytes,
-    pub(super) group: Option<Bytes>,
-    pub(super) lease: Duration,
-    pub(super) is_detached: bool,
+    pub(super) settings: Arc<Settings>,
     /// What leases and events show of this process.
     name: Bytes,
     /// The number of the connection that has got CLIENT REMOVALS, or 0.
@@ -79,13 +74,9 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(settings: &Settings, name: Bytes) -> Self {
+    pub(super) fn new(settings: Settings, name: Bytes) -> Self {
         Self {
-            client: settings.client.clone(),
-            topic: settings.topic.clone(),
-            group: settings.options.group.clone(),
-            lease: settings.lease(),
-            is_detached: settings.options.is_detached,
+            settings: settings.into(),
             name,
             told_connection: Arc::default(),
             stop: CancellationToken::new(),
@@ -94,7 +85,8 @@ impl Consumer {
 
     /// Returns no jobs after an error that may pass.
     pub(super) async fn fetch(self, count: usize, block: Duration) -> Result<Vec<Fetched>, Error> {
-        let Self { client, topic, group, stop, .. } = &self;
+        let (Settings { client, topic, options, .. }, stop) = (&*self.settings, &self.stop);
+        let group = &options.group;
         let connection = client.connections();
         if self.told_connection.load(Ordering::Relaxed) != connection {
             // After an error, the worker learns of a removal at its next renewal.
@@ -110,17 +102,17 @@ impl Consumer {
         option_bytes(&mut args, "GROUP", group.clone());
         option(&mut args, "COUNT", Some(count));
         option(&mut args, "BLOCK", Some(millis(block)));
-        option(&mut args, "LEASE", Some(millis(self.lease)));
+        option(&mut args, "LEASE", Some(millis(self.settings.lease())));
         option_bytes(&mut args, "WORKER", Some(self.name.clone()));
-        flag(&mut args, "DETACHED", self.is_detached);
+        flag(&mut args, "DETACHED", options.is_detached);
         // Detached jobs stay leased if their reply is lost, so only a session gets them back.
-        let policy = if self.is_detached { RetryPolicy::InSession } else { RetryPolicy::Never };
+        let policy = if options.is_detached { RetryPolicy::InSession } else { RetryPolicy::Never };
         let window_full = client.transport().session_window_full();
         let withdrawal = async {
             tokio::select! {
                 () = stop.cancelled() => {}
                 // Otherwise the client's writes would wait until this FETCH ends.
-                () = window_full, if self.is_detached => {}
+                () = window_full, if options.is_detached => {}
             }
         };
         let request = Request { wait: block, ..Request::new("FETCH", args, policy) };
@@ -147,7 +139,7 @@ impl Consumer {
         count: usize,
         block: Duration,
     ) -> Result<Vec<Fetched>, Error> {
-        let renewal_interval = self.lease / 3;
+        let renewal_interval = self.settings.lease() / 3;
         let called_at = now();
         tokio::task::yield_now().await;
         if now() - called_at > renewal_interval {
@@ -157,13 +149,16 @@ impl Consumer {
     }
 
     pub(super) async fn info(self) -> Option<Reply> {
-        self.client.send("QINFO", vec![self.topic], RetryPolicy::Read).await.ok()
+        self.settings.client.send("QINFO", vec![self.settings.topic.clone()], RetryPolicy::Read).await.ok()
     }
 
     pub(super) fn give_back(&self, delivery: Message) {
-        let client = self.client.clone();
+        let client = self.settings.client.clone();
         // After an error, the job returns at the end of its lease.
-        self.client.transport().clean_up(async move { _ = Answer::new(&client, &delivery).release().await });
+        self.settings
+            .client
+            .transport()
+            .clean_up(async move { _ = Answer::new(&client, &delivery).release().await });
     }
 }
 

@@ -64,7 +64,8 @@ fn uuid_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     Uuid::new_v5(&NAMESPACE, &name).to_string()
 }
 
-#[cfg(all(test, feature = "tasks"))]
+#[cfg(test)]
+#[cfg(feature = "tasks")]
 mod tests {
     use serde_json::Value;
 

@@ -123,7 +123,7 @@ impl Job {
     /// # Errors
     /// None.
     pub async fn is_last_attempt(&self) -> Result<bool, Error> {
-        Ok(self.0.job.is_last_attempt())
+        Ok(self.0.is_last_attempt())
     }
 
     /// Returns true once the handler has returned or was dropped, for example at its time limit or

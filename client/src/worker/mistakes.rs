@@ -89,7 +89,7 @@ pub(crate) fn check_command(client: &Client, verb: &[u8], args: &[Bytes]) -> Res
                 };
             }
         }
-        if args.first() == Some(&delivery.job.topic)
+        if is_one_of(verb, &["PUB"])
             && client.transport().has_cluster_of(delivery.client().transport())
             && let Some(job) = publication(&[&[Bytes::copy_from_slice(verb)], args].concat())
         {
@@ -109,8 +109,10 @@ pub(super) fn publication(words: &[Bytes]) -> Option<Box<Pub>> {
 impl Delivery {
     /// The job still holds its name, so a successor with that name would be dropped as a duplicate.
     pub(super) fn check_name(&self, new: &Pub) -> Result<(), String> {
+        // A dead letter holds its name in the topic where it has died.
+        let topic = self.job.dead_letter.as_ref().map_or(&self.job.topic, |origin| &origin.topic);
         match &self.row.name {
-            Some(name) if new.topic == self.job.topic && new.id.as_ref() == Some(name) => Err(format!(
+            Some(name) if new.topic == topic && new.id.as_ref() == Some(name) => Err(format!(
                 "the job publishes a job with its own name \"{}\", which would be dropped as a duplicate; \
                  give each successor a new name",
                 name.escape_ascii()

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::consumer::{Consumer, Fetched};
 use super::rules::prefetch::{Prefetch, RunningJob, fetch_count};
+use super::settings::Settings;
 use crate::message::Message;
 
 const READY_BYTES_MAX: usize = 16 << 20;
@@ -31,19 +32,12 @@ pub(super) struct ReadyJobs {
     fetched_for_slots: usize,
 }
 
-/// Which jobs go back to their topic if they find no slot in time.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Requeue {
-    All,
-    Prefetched,
-}
-
 impl ReadyJobs {
-    pub(super) fn new(consumer: Consumer, fixed_ahead: Option<usize>) -> Self {
+    pub(super) fn new(consumer: Consumer) -> Self {
         Self {
+            fixed_ahead: consumer.settings.options.prefetch.map(|jobs| jobs as usize),
             consumer,
             prefetch: Prefetch::default(),
-            fixed_ahead,
             jobs: VecDeque::new(),
             size_bytes: 0,
             fetched_for_slots: 0,
@@ -65,7 +59,7 @@ impl ReadyJobs {
     }
 
     pub(super) fn admit(&mut self, jobs: Vec<Fetched>, received_at: Instant) {
-        let connection = self.consumer.client.connections();
+        let connection = self.consumer.settings.client.connections();
         for (at, job) in jobs.into_iter().enumerate() {
             self.size_bytes += job.message.body.len();
             // QINFO shows no tenants if it comes between their jobs.
@@ -79,14 +73,15 @@ impl ReadyJobs {
         }
     }
 
-    /// Discards the first jobs while they must not start. Returns whether it has requeued any.
-    pub(super) fn discard_stale(&mut self, requeue: Requeue, now: Instant) -> bool {
+    /// Discards the first jobs while they must not start. Returns whether it has requeued any. With
+    /// `keeps_jobs`, only a prefetched job goes back for lack of a slot.
+    pub(super) fn discard_stale(&mut self, keeps_jobs: bool, now: Instant) -> bool {
         let mut has_requeued = false;
         while let Some(next) = self.jobs.front() {
-            let Consumer { client, lease, is_detached, .. } = &self.consumer;
-            let has_deadline = next.is_ahead || requeue == Requeue::All;
-            let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(*lease / 3);
-            let is_lost = !is_detached && next.connection != client.connections();
+            let settings @ Settings { client, options, .. } = &*self.consumer.settings;
+            let has_deadline = next.is_ahead || !keeps_jobs;
+            let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(settings.lease() / 3);
+            let is_lost = !options.is_detached && next.connection != client.connections();
             if is_late || is_lost || self.held_until(now).is_some_and(|until| until <= now) {
                 self.consumer.give_back(next.job.message.clone());
                 has_requeued = true;
@@ -131,7 +126,7 @@ impl ReadyJobs {
         self.prefetch.held_until(next.job.message.tenant.as_deref(), now)
     }
 
-    fn pop(&mut self) -> Option<Fetched> {
+    pub(super) fn pop(&mut self) -> Option<Fetched> {
         let job = self.jobs.pop_front()?.job;
         self.size_bytes -= job.message.body.len();
         Some(job)

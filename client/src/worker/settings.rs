@@ -123,7 +123,7 @@ impl Settings {
     }
 
     /// Outlasts outages.
-    pub(crate) async fn wait_for_set_up(&self) -> Result<(), Error> {
+    pub(super) async fn wait_for_set_up(&self) -> Result<(), Error> {
         while let Err(error) = self.set_up().await {
             self.client.transport().outlast(error).await?;
         }

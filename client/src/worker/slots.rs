@@ -12,8 +12,9 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
+use super::answer::Answer;
 use super::app::RunContext;
-use super::consumer::Fetched;
+use super::consumer::{Consumer, Fetched};
 use super::rules::turns::Turns;
 use super::settings::Settings;
 use super::slot::{Change, PROCESS, Pass, Slot};
@@ -50,7 +51,7 @@ impl SharedSlots {
         let mut supplies = Vec::new();
         let mut requests = JoinSet::new();
         for (number, task) in tasks.iter().cloned().enumerate() {
-            supplies.push(Supply::new(number, &task, worker_of(number), now()));
+            supplies.push(Supply::new(number, Consumer::new(task.clone(), worker_of(number)), now()));
             let status = Arc::clone(&context.status);
             requests.spawn(async move {
                 let result = task.wait_for_set_up().await;
@@ -77,14 +78,14 @@ impl SharedSlots {
         }
     }
 
-    /// Returns the task whose job has ended.
-    fn note_change(&mut self, (slot, change): (u64, Change)) -> Option<usize> {
-        let mut ended = None;
+    fn note_change(&mut self, (slot, change): (u64, Change)) {
         match change {
             Change::Freed => {
                 self.lent.remove(&slot);
                 self.returning.retain(|(returning, _)| *returning != slot);
-                ended = self.task_by_slot.remove(&slot);
+                if let Some(task) = self.task_by_slot.remove(&slot) {
+                    self.supplies[task].free_slot(&mut self.host, slot, now());
+                }
             }
             Change::Lent => _ = self.lent.insert(slot),
             Change::Wanted(grant) => self.returning.extend(self.lent.remove(&slot).then_some((slot, grant))),
@@ -95,14 +96,6 @@ impl SharedSlots {
         self.context
             .is_slot_wanted
             .send_if_modified(|was_wanted| std::mem::replace(was_wanted, is_wanted) != is_wanted);
-        ended
-    }
-
-    fn note_change_for_turns(&mut self, change: (u64, Change)) {
-        let slot = change.0;
-        if let Some(task) = self.note_change(change) {
-            self.supplies[task].free_slot(&mut self.host, slot, now());
-        }
     }
 
     /// During the grace, lets the jobs that have lent their slots go on.
@@ -145,7 +138,7 @@ impl SharedSlots {
             // With quick jobs, this loop may never wait. The caller must still see its stop.
             tokio::task::coop::consume_budget().await;
             while let Ok(change) = self.changes.try_recv() {
-                self.note_change_for_turns(change);
+                self.note_change(change);
             }
             while let Some(ended) = self.host.requests.try_join_next() {
                 self.note_event(ended)?;
@@ -178,7 +171,7 @@ impl SharedSlots {
             let wake_at = self.host.turns.check_at().into_iter().chain(self.check_ready_at).min();
             tokio::select! {
                 biased;
-                Some(change) = self.changes.recv() => self.note_change_for_turns(change),
+                Some(change) = self.changes.recv() => self.note_change(change),
                 Some(ended) = self.host.requests.join_next() => self.note_event(ended)?,
                 () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
                 _ = PROCESS.read(), if is_held_up => {}
@@ -194,28 +187,21 @@ impl SharedSlots {
     /// Each task returns its own jobs when its FETCH has ended, and waits for no other shard.
     pub(super) async fn end(&mut self) -> Result<(), Error> {
         let mut releases = JoinSet::new();
-        let mut open_fetches = 0;
-        for supply in &self.supplies {
-            if supply.is_fetching() {
-                supply.withdraw();
-                open_fetches += 1;
-            } else {
-                supply.release_ready(&mut releases);
-            }
-        }
         let mut result = Ok(());
-        while open_fetches > 0
-            && let Some(ended) = self.host.requests.join_next().await
-        {
-            let Ok((task, Event::Fetched(jobs))) = ended else { continue };
-            open_fetches -= 1;
-            let supply = &self.supplies[task];
-            supply.release_ready(&mut releases);
-            match jobs {
-                Ok(jobs) => {
-                    supply.release(jobs.iter().map(|job| job.message.clone()).collect(), &mut releases)
+        self.supplies.iter().for_each(Supply::withdraw);
+        loop {
+            for supply in self.supplies.iter_mut().filter(|supply| !supply.is_fetching) {
+                while let Some(job) = supply.ready.pop() {
+                    let client = supply.ready.consumer.settings.client.clone();
+                    releases.spawn(async move { Answer::new(&client, &job.message).release().await });
                 }
-                Err(error) => result = Err(error),
+            }
+            if !self.supplies.iter().any(|supply| supply.is_fetching) {
+                break;
+            }
+            let Some(ended) = self.host.requests.join_next().await else { break };
+            if let Ok((_, Event::Fetched(_))) = ended {
+                result = result.and(self.note_event(ended));
             }
         }
         while let Some(released) = releases.join_next().await {

@@ -1,23 +1,19 @@
 //! The supply of one handler in an app. It reports to `Turns`, and fetches only when it is told to.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::answer::Answer;
 use super::consumer::{Consumer, Fetched, idle_block};
-use super::ready::{ReadyJobs, Requeue};
+use super::ready::ReadyJobs;
 use super::rules::prefetch::Limits;
 use super::rules::turns::{Fetch, Turns, rate_interval_in};
-use super::settings::Settings;
 use crate::decode::Fields;
 use crate::error::Error;
-use crate::message::Message;
 use crate::polling::{started, try_join_all};
 
 /// Without BLOCK, a FETCH whose reply is in doubt would count a failure.
@@ -43,9 +39,9 @@ pub(super) struct Host {
 
 pub(super) struct Supply {
     number: usize,
-    ready: ReadyJobs,
+    pub(super) ready: ReadyJobs,
     is_set_up: bool,
-    is_fetching: bool,
+    pub(super) is_fetching: bool,
     rate_interval: Duration,
     fetched_at: Instant,
     ask_limits_at: Instant,
@@ -55,13 +51,10 @@ pub(super) struct Supply {
 }
 
 impl Supply {
-    pub(super) fn new(number: usize, settings: &Settings, worker: Bytes, now: Instant) -> Self {
+    pub(super) fn new(number: usize, consumer: Consumer, now: Instant) -> Self {
         Self {
             number,
-            ready: ReadyJobs::new(
-                Consumer::new(settings, worker),
-                settings.options.prefetch.map(|jobs| jobs as usize),
-            ),
+            ready: ReadyJobs::new(consumer),
             is_set_up: false,
             is_fetching: false,
             rate_interval: Duration::ZERO,
@@ -74,10 +67,6 @@ impl Supply {
 
     pub(super) fn has_jobs(&self) -> bool {
         !self.ready.is_empty()
-    }
-
-    pub(super) fn is_fetching(&self) -> bool {
-        self.is_fetching
     }
 
     /// Returns `None` if the job may not start after all.
@@ -157,7 +146,7 @@ impl Supply {
             }
             Event::Info(None) => self.ready.prefetch.note_limits(None, now),
             Event::Info(Some(info)) => {
-                let group = self.ready.consumer.group.as_deref().unwrap_or(DEFAULT_GROUP);
+                let group = self.ready.consumer.settings.group();
                 let limits = Limits::of(Fields::of(info.clone()).unwrap_or_default(), group);
                 self.rate_interval = rate_interval_in(Fields::of(info).unwrap_or_default());
                 self.ready.prefetch.note_limits(Some(limits), now);
@@ -178,26 +167,13 @@ impl Supply {
     pub(super) fn check_ready(&mut self, host: &mut Host, now: Instant) {
         // A requeue costs a job one interval of its rate. So the job stays for as long.
         let keeps_jobs = now - self.fetched_at < self.rate_interval || self.ready.fixed_ahead.is_some();
-        let requeue = if keeps_jobs { Requeue::Prefetched } else { Requeue::All };
-        if self.ready.discard_stale(requeue, now) {
+        if self.ready.discard_stale(keeps_jobs, now) {
             host.turns.note_requeue(self.number);
         }
         if keeps_jobs && self.has_jobs() && now >= self.renew_at && !self.is_renewing {
             self.renew(host, now);
         }
         host.turns.note_ready(self.number, self.ready.startable(now));
-    }
-
-    /// At the stop, returns the jobs that have not started.
-    pub(super) fn release_ready(&self, releases: &mut JoinSet<Result<(), Error>>) {
-        self.release(self.ready.deliveries(), releases);
-    }
-
-    pub(super) fn release(&self, deliveries: Vec<Message>, releases: &mut JoinSet<Result<(), Error>>) {
-        for delivery in deliveries {
-            let client = self.ready.consumer.client.clone();
-            releases.spawn(async move { Answer::new(&client, &delivery).release().await });
-        }
     }
 
     fn admit(&mut self, host: &mut Host, jobs: Vec<Fetched>, now: Instant) {
@@ -210,7 +186,7 @@ impl Supply {
             self.ask_limits(host);
         }
         if !self.has_jobs() {
-            self.renew_at = now + self.ready.consumer.lease / 3;
+            self.renew_at = now + self.ready.consumer.settings.lease() / 3;
         }
         self.ready.admit(jobs, now);
     }
@@ -221,17 +197,17 @@ impl Supply {
     }
 
     fn renew(&mut self, host: &mut Host, now: Instant) {
-        let Consumer { client, lease, .. } = self.ready.consumer.clone();
-        let deliveries = self.ready.deliveries();
+        let (settings, deliveries) = (Arc::clone(&self.ready.consumer.settings), self.ready.deliveries());
+        let lease = settings.lease();
         self.renew_at = now + lease / 3;
         self.is_renewing = true;
         self.request(host, async move {
-            let client = &client;
-            let renew =
-                |job| async move { (client.extend(&job, lease).await != Ok(false)).then_some(()).ok_or(()) };
-            Event::Renewed {
-                is_lost: try_join_all(deliveries.into_iter().map(renew).collect()).await.is_err(),
-            }
+            let client = &settings.client;
+            let renew = |job| async move {
+                if client.extend(job, lease).await == Ok(false) { Err(()) } else { Ok(()) }
+            };
+            let renewals = deliveries.iter().map(renew).collect();
+            Event::Renewed { is_lost: try_join_all(renewals).await.is_err() }
         });
     }
 

@@ -236,11 +236,7 @@ async fn main() -> Result<(), BoxError> {
     let stderr = logs.is_none().then(|| tracing_subscriber::fmt::layer().with_writer(std::io::stderr));
     tracing_subscriber::registry().with(LevelFilter::INFO).with(stderr).with(outcomes).with(logs).init();
     let options = Options { retry: TIME_LIMIT, connect: TIME_LIMIT, ..Options::default() };
-    let mut connector = Connector::from_env()?.options(options);
-    if std::env::var_os("DRIVER_STRICT").is_some() {
-        connector = connector.strict();
-    }
-    let client = connector.connect().await?;
+    let client = Connector::from_env()?.options(options).connect().await?;
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => drive(&client, false).await?,
         ["tasks"] => drive(&client, true).await?,
