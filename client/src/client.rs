@@ -12,9 +12,9 @@ use quorate_security::Target;
 use crate::connections::{Connections, Place};
 use crate::error::Error;
 use crate::membership::Memberships;
+use crate::mistakes;
 use crate::options::Options;
 use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_address};
-use crate::worker::mistakes;
 
 /// A client of a cluster. Clones are cheap and share the connection; any number of tasks may use
 /// it. The [crate documentation](crate) explains connections and retries.
@@ -151,7 +151,7 @@ impl Client {
         args: Vec<Bytes>,
         retry_policy: RetryPolicy,
     ) -> Result<Reply, Error> {
-        mistakes::check_command(self, verb.as_bytes(), &args)?;
+        mistakes::check_command(self.transport(), verb.as_bytes(), &args)?;
         self.transport().send(Request::new(verb, args, retry_policy)).await
     }
 

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::lock_loss::{LeaseEnd, Loss};
 use crate::locks::HeldLock;
 use crate::membership::Membership;
-use crate::worker::mistakes;
+use crate::mistakes;
 
 /// The pause before a failed renewal is retried.
 const RENEWAL_RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -152,7 +152,7 @@ impl Drop for KeptLock {
         }
         if self.releases_on_drop {
             let held = Arc::clone(&self.held);
-            mistakes::note_release(&held);
+            mistakes::note_release(held.name(), held.token());
             // After an error, the lock ends with its lease.
             Arc::clone(held.client().transport()).clean_up(async move { _ = held.release().await });
         }

@@ -126,6 +126,7 @@ mod locks;
 mod lost_locks;
 mod membership;
 mod message;
+mod mistakes;
 mod observer;
 mod options;
 mod polling;

@@ -10,8 +10,8 @@ use crate::arguments::{flag, millis, option, option_bytes};
 use crate::client::Client;
 use crate::decode::{Fields, boolean, bytes, int, list, number, optional, text};
 use crate::error::Error;
+use crate::mistakes;
 use crate::transport::{Request, RetryPolicy};
-use crate::worker::mistakes;
 
 /// Options of [`Client::lock`].
 #[derive(Debug, Clone)]
@@ -170,7 +170,7 @@ impl HeldLock {
     }
 
     pub(crate) async fn release(&self) -> Result<bool, Error> {
-        mistakes::note_release(self);
+        mistakes::note_release(&self.name, self.token);
         boolean(self.client.send("UNLOCK", self.args(), self.retry_policy()).await?)
     }
 }
@@ -240,7 +240,7 @@ impl Client {
         let held = options.held(self, name, reply)?;
         // A semaphore admits several writers, so no update relies on it.
         if options.slots.is_none_or(|slots| slots == 1) {
-            held.iter().for_each(mistakes::note_grant);
+            held.iter().for_each(|held| mistakes::note_grant(&held.name, held.token));
         }
         Ok(held)
     }

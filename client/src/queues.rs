@@ -502,25 +502,7 @@ impl Client {
         body: impl Into<Bytes>,
         options: Publish,
     ) -> Result<u64, Error> {
-        let topic = topic.into();
-        let id = options.id.clone().map(|id| (id, options.tenant.clone()));
-        match self.send("PUB", options.args(topic.clone(), body.into()), RetryPolicy::InSession).await {
-            Ok(reply) => number(reply),
-            Err(error) => self.find_refused(topic, id, error).await,
-        }
-    }
-
-    /// A full node also refuses a duplicate, although its job will run. Returns the id of that job.
-    async fn find_refused(
-        &self,
-        topic: Bytes,
-        id: Option<(Bytes, Option<Bytes>)>,
-        error: Error,
-    ) -> Result<u64, Error> {
-        let is_full = error.has_cause(Cause::MemoryFull) || error.has_cause(Cause::DiskFull);
-        let Some((id, tenant)) = id.filter(|_| is_full) else { return Err(error) };
-        let args = vec![topic, id, "TENANT".into(), tenant.unwrap_or_default()];
-        self.send("QFIND", args, RetryPolicy::Read).await.and_then(number).or(Err(error))
+        Ok(self.publish_full(topic, body, options).await?.id)
     }
 
     /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate.
@@ -533,21 +515,21 @@ impl Client {
         body: impl Into<Bytes>,
         options: Publish,
     ) -> Result<Publication, Error> {
-        if options.id.is_none() && options.unique.is_none() {
-            return Ok(Publication { id: self.publish(topic, body, options).await?, is_duplicate: false });
-        }
-        let topic = topic.into();
-        let id = options.id.clone().map(|id| (id, options.tenant.clone()));
+        let (topic, id, tenant) = (topic.into(), options.id.clone(), options.tenant.clone());
+        let may_be_duplicate = id.is_some() || options.unique.is_some();
         let mut args = options.args(topic.clone(), body.into());
-        args.push(Bytes::from_static(b"FULL"));
-        let mut fields = match self.send("PUB", args, RetryPolicy::InSession).await {
-            Ok(reply) => Fields::of(reply)?,
-            Err(error) => {
-                return Ok(Publication {
-                    id: self.find_refused(topic, id, error).await?,
-                    is_duplicate: true,
-                });
+        flag(&mut args, "FULL", may_be_duplicate);
+        let mut fields = match (self.send("PUB", args, RetryPolicy::InSession).await, id) {
+            // A full node also refuses a duplicate, although its job will run.
+            (Err(error), Some(id))
+                if error.has_cause(Cause::MemoryFull) || error.has_cause(Cause::DiskFull) =>
+            {
+                let args = vec![topic, id, "TENANT".into(), tenant.unwrap_or_default()];
+                let id = self.send("QFIND", args, RetryPolicy::Read).await.and_then(number).or(Err(error))?;
+                return Ok(Publication { id, is_duplicate: true });
             }
+            (reply, _) if may_be_duplicate => Fields::of(reply?)?,
+            (reply, _) => return Ok(Publication { id: number(reply?)?, is_duplicate: false }),
         };
         Ok(Publication { id: number(fields.take("id"))?, is_duplicate: boolean(fields.take("duplicate"))? })
     }

@@ -11,8 +11,8 @@ use quorate_protocol::reply::{Code, Failure, Reply};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::mistakes;
 use crate::transport::{Request, RetryPolicy};
-use crate::worker::mistakes;
 
 impl Client {
     /// Sends any command of the manual and returns the reply. The first word is the name of
@@ -42,7 +42,7 @@ impl Client {
         stop: impl Future,
     ) -> Result<Reply, Error> {
         let args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
-        mistakes::check_words(self, &args)?;
+        mistakes::check_words(self.transport(), &args)?;
         let command = parse(&args);
         if let Ok(Command::Connection(command)) = &command {
             check_database_stays(command, self.database())?;

@@ -17,10 +17,10 @@ use crate::jobs::{RemoveJobs, id_args};
 use crate::keys::Set;
 use crate::locks::{Lock, token_args};
 use crate::message::Message;
+use crate::mistakes::{self, Grant};
 use crate::queues::{Nack, Publish};
 use crate::raw_command::retry_policy;
 use crate::transport::{Request, RetryPolicy, first_shard};
-use crate::worker::mistakes::{self, Grant};
 
 /// A transaction: commands that run as one step. They take effect together or not at all.
 /// [`Client::transaction`] begins one, and [`Transaction::exec`] sends it.
@@ -243,7 +243,7 @@ impl Transaction {
     /// it contains an ACK, you can safely call `exec` again: if the first attempt took effect, then
     /// the message is already acknowledged, so the ACK aborts the second attempt.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
-        self.commands.iter().try_for_each(|words| mistakes::check_words(&self.client, words))?;
+        self.commands.iter().try_for_each(|words| mistakes::check_words(self.client.transport(), words))?;
         self.preparation.around(self.client.transport(), std::pin::pin!(self.send_exec())).await?
     }
 

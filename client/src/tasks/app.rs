@@ -51,8 +51,8 @@ use crate::worker::{Job, JobError};
 /// - After an error or a panic, the job is retried with exponential backoff, and finally becomes a
 ///   dead letter. [`Reject`](super::Reject), [`Retry`](super::Retry) and
 ///   [`Postpone`](super::Postpone) choose other outcomes.
-/// - A job that has crashed its process twice runs alone in the next one. If it crashes that process
-///   too, it becomes a dead letter.
+/// - A job that has crashed its process twice runs alone in the next one. If it crashes that
+///   process too, it becomes a dead letter.
 /// - The app drops the future of a handler whose job was cancelled or is lost, at the time limit,
 ///   and at the end of the grace period.
 /// - Each delivery has a [`tracing`] span `job`, and each step that runs has a span `step`.
@@ -105,7 +105,8 @@ impl App {
         self.add(task.topic.clone(), HandlerKind::Task(task, without_types(handler)), options)
     }
 
-    /// Adds the handler of a plain topic or a dead-letter queue, as for a [`Worker`](crate::Worker).
+    /// Adds the handler of a plain topic or a dead-letter queue, as for a
+    /// [`Worker`](crate::Worker).
     pub fn topic_handler<F>(
         self,
         topic: impl Into<Bytes>,
@@ -196,7 +197,8 @@ impl App {
     ///
     /// At the stop, jobs that have not started return to their topics, without a failure. So does a
     /// job at its next step, after the [grace](App::grace), or when this future is dropped, and one
-    /// that fails unexpectedly during the grace. The app can then run again, also with another client.
+    /// that fails unexpectedly during the grace. The app can then run again, also with another
+    /// client.
     ///
     /// # Errors
     /// At the start, if a handler, a schedule or an option is wrong, or the app is already running.
@@ -257,7 +259,7 @@ impl App {
             return Err(Error::Usage("the app is already running; wait until it has stopped".into()).into());
         }
         let run = AppRun::new(client, handlers, self.concurrency, self.grace);
-        *status = Some(Arc::clone(&run.status));
+        *status = Some(Arc::clone(&run.context.status));
         Ok((run, schedules, Running(self)))
     }
 

@@ -190,7 +190,8 @@ impl JobContext {
         Ok(entry.and_then(|entry| entry.value).filter(|value| value != TIMED_OUT))
     }
 
-    /// Returns the name of the child for each body of `spawn_many`, which a replay may have reordered.
+    /// Returns the name of the child for each body of `spawn_many`, which a replay may have
+    /// reordered.
     pub(super) async fn names_of_children(
         &self,
         name: &str,

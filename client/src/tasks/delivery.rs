@@ -8,23 +8,22 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::context::JobContext;
 use super::error::{HandlerError, TaskError};
 use super::job::TaskJob;
-use super::lease::JobLease;
+use super::lease::{JobLease, TaskContext};
 use super::steps::cache::EntryCache;
 use super::steps::store::StepStore;
 use super::values::{decode_body, encode};
 use crate::error::Error;
 use crate::topic_setup::TopicSetup;
 use crate::transaction::Transaction;
-use crate::worker::delivery::Handling;
+use crate::worker::delivery::{Handler, Handling};
 use crate::worker::failure::{Choice, HandlerFailure};
 use crate::worker::rules::outcome::Outcome;
-use crate::worker::settings::Handler;
 
 /// The stored form of the handler's result, or its error.
 type HandlerEnd = Result<Bytes, HandlerFailure>;
@@ -56,37 +55,23 @@ where
     })
 }
 
-/// What the deliveries of one task in one run share.
-pub(super) struct TaskContext {
-    pub(super) setup: Arc<TopicSetup>,
-    pub(super) progress_warned_at: Mutex<Option<Instant>>,
-    handler: TaskHandler,
-    /// All tasks of the run share it.
-    cache: Arc<Mutex<EntryCache>>,
-    unsent_warning: Once,
-}
-
+/// All tasks of a run share the cache.
 pub(super) fn task_handler(
     setup: Arc<TopicSetup>,
     handler: TaskHandler,
     cache: Arc<Mutex<EntryCache>>,
 ) -> Handler {
-    let task = Arc::new(TaskContext {
-        setup,
-        progress_warned_at: Mutex::default(),
-        handler,
-        cache,
-        unsent_warning: Once::new(),
-    });
+    let task =
+        Arc::new(TaskContext { setup, progress_warned_at: Mutex::default(), unsent_warning: Once::new() });
     Arc::new(move |delivery| {
-        let known = task.cache.lock().take(&(delivery.job.topic.clone(), delivery.job.id));
+        let known = cache.lock().take(&(delivery.job.topic.clone(), delivery.job.id));
         let job = JobContext::new(StepStore::new(JobLease::new(delivery, Arc::clone(&task)), known));
-        let handling = job.store.lease.delivery.spawn_handler(run_handler(job.clone()));
-        Box::pin(finish(job, handling))
+        let handling = job.store.lease.delivery.spawn_handler(run_handler(job.clone(), Arc::clone(&handler)));
+        Box::pin(finish(job, handling, Arc::clone(&cache)))
     })
 }
 
-async fn run_handler(job: JobContext) -> HandlerEnd {
+async fn run_handler(job: JobContext, handler: TaskHandler) -> HandlerEnd {
     let StepStore { lease, guard, .. } = &*job.store;
     // Without its settings, the topic would forget the name of this job too early.
     let set_up = lease.task.setup.compare(lease.client().transport(), lease.row.retention);
@@ -95,7 +80,7 @@ async fn run_handler(job: JobContext) -> HandlerEnd {
     }
     let end = tokio::select! {
         biased;
-        end = (lease.task.handler)(job.clone()) => end,
+        end = handler(job.clone()) => end,
         () = guard.loops.notified() => Err(TaskError::Suspended.into()),
     };
     if guard.check_open().is_ok() {
@@ -108,7 +93,11 @@ async fn run_handler(job: JobContext) -> HandlerEnd {
     end
 }
 
-async fn finish(job: JobContext, handling: Handling<Bytes>) -> Result<(), Error> {
+async fn finish(
+    job: JobContext,
+    handling: Handling<Bytes>,
+    cache: Arc<Mutex<EntryCache>>,
+) -> Result<(), Error> {
     let lease = &job.store.lease;
     let end = lease.supervise(handling).await;
     let mut locks = lease.locks.take();
@@ -131,7 +120,7 @@ async fn finish(job: JobContext, handling: Handling<Bytes>) -> Result<(), Error>
         }
     };
     if outcome != Outcome::Committed && outcome.failure().is_none() {
-        lease.task.cache.lock().put((lease.job.topic.clone(), lease.job.id), job.store.take_known());
+        cache.lock().put((lease.job.topic.clone(), lease.job.id), job.store.take_known());
     }
     lease.finish(outcome).await
 }

@@ -2,19 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
+use tokio::time::Instant;
 
-use super::delivery::TaskContext;
 use super::format::{RESULT_HEADER, SCHEDULED_HEADER, beside};
 use crate::arguments::millis;
+use crate::topic_setup::TopicSetup;
 use crate::worker::delivery::Delivery;
 
 /// The longest lifetime of a key whose result is also in an event.
 const RESULT_KEY_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// What the deliveries of one task in one run share.
+pub(super) struct TaskContext {
+    pub(super) setup: Arc<TopicSetup>,
+    pub(super) progress_warned_at: Mutex<Option<Instant>>,
+    pub(super) unsent_warning: Once,
+}
 
 pub(super) struct JobLease {
     pub(super) delivery: Arc<Delivery>,

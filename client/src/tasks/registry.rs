@@ -16,7 +16,8 @@ use super::ticker::Ticker;
 use crate::client::Client;
 use crate::error::Error;
 use crate::topic_setup::Declaration;
-use crate::worker::settings::{Handler, HandlerOptions, Settings};
+use crate::worker::delivery::Handler;
+use crate::worker::settings::{HandlerOptions, Settings};
 
 #[derive(Clone)]
 pub(super) struct AddedHandler {
@@ -47,19 +48,22 @@ pub(super) struct Registry {
     pub(super) only: Option<Vec<Bytes>>,
 }
 
+type Selection = (Vec<(Settings, Handler)>, Vec<Ticker>);
+
 impl Registry {
     /// Returns the handlers to run and their schedules. It also checks those that `only` omits.
-    pub(super) fn select(&self, client: &Client) -> Result<(Vec<Settings>, Vec<Ticker>), TaskError> {
+    pub(super) fn select(&self, client: &Client) -> Result<Selection, TaskError> {
         self.check().map_err(Error::Usage)?;
         let cache = Arc::new(Mutex::new(EntryCache::new()));
         let (mut handlers, mut schedules) = (Vec::new(), Vec::new());
         for added in &self.handlers {
             let naming = |error| naming(added, error);
-            let settings = self.settings(added, client, &cache).map_err(|error| naming(error.into()))?;
+            let (settings, handler) =
+                self.settings(added, client, &cache).map_err(|error| naming(error.into()))?;
             let tickers = self.tickers(&settings).map_err(naming)?;
             if self.only.as_ref().is_none_or(|only| only.contains(&added.topic)) {
                 schedules.extend(tickers);
-                handlers.push(settings);
+                handlers.push((settings, handler));
             }
         }
         Ok((handlers, schedules))
@@ -117,7 +121,7 @@ impl Registry {
         added: &AddedHandler,
         client: &Client,
         cache: &Arc<Mutex<EntryCache>>,
-    ) -> Result<Settings, Error> {
+    ) -> Result<(Settings, Handler), Error> {
         let AddedHandler { topic, mut options, kind } = added.clone();
         options.lease = options.lease.or(self.defaults.lease);
         options.time_limit = options.time_limit.or(self.defaults.time_limit);
@@ -134,8 +138,8 @@ impl Registry {
                 (Some(Arc::clone(&setup)), task_handler(setup, handler, Arc::clone(cache)))
             }
         };
-        let settings = Settings { client: client.clone(), topic, setup, handler, options };
-        settings.check().map(|()| settings)
+        let settings = Settings { client: client.clone(), topic, setup, options };
+        settings.check().map(|()| (settings, handler))
     }
 
     fn tickers(&self, settings: &Settings) -> Result<Vec<Ticker>, TaskError> {

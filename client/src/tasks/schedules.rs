@@ -208,8 +208,8 @@ impl Rule {
         }
     }
 
-    /// Returns the time that follows the run at `due_ms`. A worker with other time-zone data may have
-    /// planned that run, and then the nearest own time is the same run.
+    /// Returns the time that follows the run at `due_ms`. A worker with other time-zone data may
+    /// have planned that run, and then the nearest own time is the same run.
     pub(super) fn next_after_run_ms(&self, due_ms: u64, now_ms: u64) -> Result<u64, Error> {
         let next_ms = self.next_ms(now_ms.max(due_ms))?;
         let gap_ms = next_ms - due_ms;

@@ -19,7 +19,7 @@ pub(super) fn encode_body<T: Serialize + DeserializeOwned>(value: &T) -> Result<
     Ok(encode(value)?.slice(PREFIX.len()..))
 }
 
-/// Returns false if equal values can have different JSON, as with a `HashMap` or a `HashSet` inside.
+/// Returns false if equal values can have different JSON, as with a `HashMap` inside.
 pub(super) fn has_stable_json<T: Serialize + DeserializeOwned>(json: &[u8]) -> bool {
     let again = || serde_json::to_vec(&decode_body::<T>(json).ok()?).ok();
     // Each new map has a random order, which for two entries is the same in half of the cases.

@@ -1,7 +1,7 @@
 //! One run of an app or a worker: its connections, its announcement, and its end.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::error;
 
-use super::delivery::{Deliveries, Delivery};
-use super::failures::{Failure, Failures};
+use super::context::{Failure, RunContext};
+use super::delivery::{Deliveries, Delivery, Handler};
 use super::health::Status;
 use super::lock_waiters::LockWaiters;
 use super::pending::PendingResults;
@@ -47,29 +47,11 @@ impl FetchConnections {
     }
 }
 
-/// What the deliveries of all handlers in one run share.
-pub(crate) struct RunContext {
-    /// The program's own client, whose shutdown ends the run.
-    pub(crate) client: Client,
-    pub(crate) stopping: CancellationToken,
-    /// A job that is released from now on does not come back to this run.
-    pub(super) fetches_ended: CancellationToken,
-    /// Ends the handlers that still run.
-    pub(super) cancelled: CancellationToken,
-    pub(super) status: Arc<Status>,
-    pub(super) lock_waiters: LockWaiters,
-    /// A job that has lent its slot waits to get one back.
-    pub(super) is_slot_wanted: watch::Sender<bool>,
-    pub(super) pending: PendingResults,
-    /// Only in a run of a test.
-    pub(super) failures: Option<Mutex<Failures>>,
-}
-
 pub(crate) struct AppRun {
-    pub(crate) status: Arc<Status>,
+    pub(crate) context: Arc<RunContext>,
     pub(crate) connections: FetchConnections,
-    client: Client,
-    handlers: Vec<Settings>,
+    settings: Vec<Settings>,
+    handlers: Vec<Handler>,
     concurrency: u32,
     grace: Duration,
     started_jobs: AtomicU64,
@@ -79,18 +61,30 @@ pub(crate) struct AppRun {
 impl AppRun {
     pub(crate) fn new(
         client: &Client,
-        mut handlers: Vec<Settings>,
+        handlers: Vec<(Settings, Handler)>,
         concurrency: u32,
         grace: Duration,
     ) -> Self {
         let mut connections = FetchConnections { last: client.clone(), fetches: 0 };
-        for handler in &mut handlers {
+        let (mut settings, handlers): (Vec<_>, _) = handlers.into_iter().unzip();
+        for handler in &mut settings {
             handler.client = connections.next();
         }
-        Self {
-            status: Arc::new(Status::new(client.clone(), &handlers)),
-            connections,
+        let context = RunContext {
             client: client.clone(),
+            stopping: CancellationToken::new(),
+            fetches_ended: CancellationToken::new(),
+            cancelled: CancellationToken::new(),
+            status: Arc::new(Status::new(client.clone(), &settings)),
+            lock_waiters: LockWaiters::default(),
+            is_slot_wanted: watch::Sender::default(),
+            pending: PendingResults::default(),
+            failures: OnceLock::new(),
+        };
+        Self {
+            context: Arc::new(context),
+            connections,
+            settings,
             handlers,
             concurrency,
             grace,
@@ -99,59 +93,38 @@ impl AppRun {
         }
     }
 
-    pub(crate) async fn until(self, stop: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
-        self.handle_jobs(&self.context(None), stop).await
-    }
-
     /// Returns the first job that has died or has failed unexpectedly.
-    pub(crate) async fn until_empty(self) -> Result<Option<Failure>, Error> {
-        try_join_all(self.handlers.iter().map(Settings::set_up).collect()).await?;
+    pub(crate) async fn until_empty(&self) -> Result<Option<Failure>, Error> {
+        try_join_all(self.settings.iter().map(Settings::set_up).collect()).await?;
         let stop = async {
             while !self.is_empty().await? {
                 sleep(EMPTY_CHECK_INTERVAL).await;
             }
             Ok(())
         };
-        let context = self.context(Some(Mutex::default()));
-        self.handle_jobs(&context, stop).await?;
-        Ok(context.failures.as_ref().and_then(|failures| failures.lock().first()))
+        let failures = self.context.failures.get_or_init(Mutex::default);
+        self.until(stop).await?;
+        Ok(failures.lock().first())
     }
 
-    fn context(&self, failures: Option<Mutex<Failures>>) -> Arc<RunContext> {
-        Arc::new(RunContext {
-            client: self.client.clone(),
-            stopping: CancellationToken::new(),
-            fetches_ended: CancellationToken::new(),
-            cancelled: CancellationToken::new(),
-            status: Arc::clone(&self.status),
-            lock_waiters: LockWaiters::default(),
-            is_slot_wanted: watch::Sender::default(),
-            pending: PendingResults::default(),
-            failures,
-        })
-    }
-
-    async fn handle_jobs(
-        &self,
-        context: &Arc<RunContext>,
-        stop: impl Future<Output = Result<(), Error>>,
-    ) -> Result<(), Error> {
-        let deliveries_of = |settings: &Settings| {
+    pub(crate) async fn until(&self, stop: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let context = &self.context;
+        let deliveries_of = |(settings, handler): (&Settings, &Handler)| {
             // A test does not wait for room.
-            let room =
-                RoomWait::new(if context.failures.is_some() { Duration::ZERO } else { settings.lease() });
+            let patience = if context.failures.get().is_some() { Duration::ZERO } else { settings.lease() };
             Arc::new(Deliveries {
                 settings: settings.clone(),
+                handler: Arc::clone(handler),
                 run: Arc::clone(context),
-                room: Mutex::new(room),
+                room: Mutex::new(RoomWait::new(patience)),
             })
         };
-        let deliveries: Vec<_> = self.handlers.iter().map(deliveries_of).collect();
+        let deliveries: Vec<_> = self.settings.iter().zip(&self.handlers).map(deliveries_of).collect();
         // Each handler is announced on the connection that it fetches with.
         let announce = |handlers| Presence::start(handlers, self.concurrency);
-        let presences: Vec<_> = self.handlers.chunks(FETCHES_PER_CONNECTION).map(announce).collect();
+        let presences: Vec<_> = self.settings.chunks(FETCHES_PER_CONNECTION).map(announce).collect();
         let worker_of = |handler: usize| presences[handler / FETCHES_PER_CONNECTION].name().clone();
-        let slots = SharedSlots::new(&self.handlers, worker_of, self.concurrency, context);
+        let slots = SharedSlots::new(&self.settings, worker_of, self.concurrency, context);
         let mut run = Run::new(Arc::clone(context), slots);
         let start = |handler: usize, job, slot| {
             self.started_jobs.fetch_add(1, Ordering::Relaxed);
@@ -170,7 +143,7 @@ impl AppRun {
         {
             error!(cause = ?cause.to_string(), "the app stops because of an error");
         }
-        self.status.note_stop(result.clone());
+        context.status.note_stop(result.clone());
         run.stop(self.grace).await;
         result
     }
@@ -181,7 +154,7 @@ impl AppRun {
         if !self.unanswered_jobs.is_empty() {
             return Ok(false);
         }
-        for handler in &self.handlers {
+        for handler in &self.settings {
             if handler.has_work().await? {
                 return Ok(false);
             }

@@ -5,26 +5,55 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt::Display;
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
-use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::op::{DEFAULT_GROUP, Pub};
 use quorate_protocol::reply::{Code, Reply};
 use tokio::time::{sleep, timeout};
 
 use super::answer::COMMIT_FAILED;
 use super::delivery::Delivery;
+use super::failure::may_commit_later;
 use super::identity::{IDENTITY_HEADER, of_follow_up};
-use super::mistakes::publication;
 use super::rules::outcome::Outcome;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
+use crate::mistakes::{ClientLocks, RunningJob, publication};
 use crate::polling::started;
 use crate::transaction::Transaction;
-use crate::transport::{Backoff, is_temporary};
+use crate::transport::{Backoff, Transport, is_temporary};
 
 pub(crate) type ExecResult = Result<Option<Vec<Reply>>, Error>;
 
+impl RunningJob for Delivery {
+    fn client_locks(&self) -> &Mutex<ClientLocks> {
+        &self.client_locks
+    }
+
+    fn check_publication(&self, transport: &Transport, new: &Pub) -> Result<(), Error> {
+        let mistake =
+            self.check_name(new).err().filter(|_| transport.has_cluster_of(self.client().transport()));
+        mistake.map_or(Ok(()), |reason| Err(self.end_with(Outcome::Rejected(reason))))
+    }
+}
+
 impl Delivery {
+    /// The job still holds its name, so a successor with that name would be dropped as a duplicate.
+    fn check_name(&self, new: &Pub) -> Result<(), String> {
+        // A dead letter holds its name in the topic where it has died.
+        let topic = self.job.dead_letter.as_ref().map_or(&self.job.topic, |origin| &origin.topic);
+        match &self.row.name {
+            Some(name) if new.topic == topic && new.id.as_ref() == Some(name) => Err(format!(
+                "the job publishes a job with its own name \"{}\", which would be dropped as a duplicate; \
+                 give each successor a new name",
+                name.escape_ascii()
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks what the handler has added to the transaction of the job or of a step, and gives each
     /// job in it an identity. Such a job then keeps its idempotency keys if it is published again.
     pub(crate) fn prepare(
@@ -33,7 +62,10 @@ impl Delivery {
         step: &str,
         has_locks: bool,
     ) -> Result<Transaction, Outcome> {
-        self.client_locks.lock().check(&transaction, has_locks).map_err(Outcome::Rejected)?;
+        let needed = std::mem::take(&mut transaction.under_locks);
+        let is_safe =
+            |key: &Bytes| has_locks || transaction.watched.iter().any(|(watched, _)| watched == key);
+        self.client_locks.lock().check(&transaction.commands, needed, is_safe).map_err(Outcome::Rejected)?;
         let mut counts = HashMap::new();
         let mut own_key = None;
         for words in &mut transaction.commands {
@@ -193,11 +225,4 @@ pub(crate) fn releasing(transaction: Transaction, locks: &[KeptLock]) -> Transac
     locks
         .iter()
         .fold(transaction, |transaction, lock| transaction.unlock(lock.held().name().clone(), lock.token()))
-}
-
-/// Returns whether the commit lacks room.
-pub(crate) fn may_commit_later(error: &Error) -> bool {
-    let lack_of_room =
-        [Cause::TopicFull, Cause::TenantFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
-    lack_of_room.into_iter().any(|cause| error.has_cause(cause))
 }

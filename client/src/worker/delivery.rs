@@ -5,6 +5,7 @@
 
 use std::future::pending;
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,13 +17,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, Span, debug, field, info_span, warn};
 
 use super::answer::Answer;
-use super::app::RunContext;
-use super::commits::may_commit_later;
 use super::consumer::{Fetched, Row};
-use super::failure::{Choice, HandlerFailure};
+use super::context::RunContext;
+use super::failure::{Choice, HandlerFailure, may_commit_later};
 use super::lease;
 use super::locks::{JobLocks, job_is_over};
-use super::mistakes::{ClientLocks, RUNNING};
 use super::rules::decision::Decision;
 use super::rules::outcome::Outcome;
 use super::rules::room::RoomWait;
@@ -33,15 +32,21 @@ use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::message::Message;
+use crate::mistakes::{ClientLocks, RUNNING};
 use crate::polling::started;
 use crate::transport::is_temporary;
 
 /// A handler's child program can die of a SIGTERM this long before the worker notices its own.
 const STOP_NOTICE: Duration = Duration::from_millis(50);
 
+/// Starts the program's handler. The returned future answers the job.
+pub(crate) type Handler =
+    Arc<dyn Fn(Arc<Delivery>) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> + Send + Sync>;
+
 /// What the deliveries of one handler in one run share.
 pub(crate) struct Deliveries {
     pub(super) settings: Settings,
+    pub(super) handler: Handler,
     pub(super) run: Arc<RunContext>,
     pub(super) room: Mutex<RoomWait>,
 }
@@ -109,7 +114,7 @@ impl Delivery {
             slot: Mutex::new(Some(slot)),
             span: span.clone(),
         });
-        let answering = (delivery.deliveries.settings.handler)(Arc::clone(&delivery));
+        let answering = (delivery.deliveries.handler)(Arc::clone(&delivery));
         let guard = SlotGuard(delivery);
         async move {
             let _guard = guard;
@@ -171,7 +176,8 @@ impl Delivery {
             // No timer interrupts a handler that blocks its thread.
             if locks.used_time().await > limit { Err(too_long(limit)) } else { result }
         };
-        let task = tokio::spawn(RUNNING.scope(Arc::clone(self), handle).instrument(self.span.clone()));
+        let task =
+            tokio::spawn(RUNNING.scope(Arc::<Self>::clone(self), handle).instrument(self.span.clone()));
         Handling { task: AbortOnDropHandle::new(task), begun_at: now() }
     }
 
@@ -261,7 +267,8 @@ impl Delivery {
         }
     }
 
-    /// Once the stop has begun, an unexpected error is no failure, because the stop may be its cause.
+    /// Once the stop has begun, an unexpected error is no failure, because the stop may be its
+    /// cause.
     pub(crate) async fn unless_stopping(&self, outcome: Outcome) -> Outcome {
         let Outcome::Failed(cause) = &outcome else { return outcome };
         let stopping = &self.run().stopping;
@@ -280,7 +287,8 @@ impl Delivery {
     pub(crate) async fn finish(&self, outcome: Outcome) -> Result<(), Error> {
         let outcome = self.unless_stopping(outcome).await;
         if outcome != Outcome::Committed && outcome.failure().is_none() {
-            // A NACK while the job runs alone clears its crashes, but its handler has not survived yet.
+            // A NACK while the job runs alone clears its crashes, but its handler has not survived
+            // yet.
             if !matches!(outcome, Outcome::Postponed(_) | Outcome::Waiting | Outcome::Lost) {
                 Box::pin(self.end_isolation()).await;
             }
@@ -288,8 +296,8 @@ impl Delivery {
                 self.run().fetches_ended.cancelled().await;
             }
         }
-        if let Some(failures) = &self.run().failures {
-            failures.lock().note(self, &outcome);
+        if let Some(failures) = self.run().failures.get() {
+            failures.lock().note(&self.job, &self.answer().label(), self.is_last_attempt(), &outcome);
         }
         self.span.record("outcome", outcome.kind());
         debug!(outcome = outcome.kind(), reason = outcome.failure(), "the delivery has ended");

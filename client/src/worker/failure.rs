@@ -10,10 +10,10 @@ use std::error::Error as StdError;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::REASON_BYTES_MAX;
 use quorate_protocol::op::cut_text;
 
-use super::job::JobError;
 use crate::error::Error;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,16 +97,9 @@ fn sources<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a 
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-impl From<JobError> for HandlerFailure {
-    fn from(error: JobError) -> Self {
-        match error {
-            JobError::Failed(error) => Self::of(&*error),
-            JobError::Retry(delay) => Self::choosing(
-                Choice::Retry(delay),
-                format!("the handler has asked for a retry after {delay:?}"),
-            ),
-            JobError::Postpone(delay) => Self::choosing(Choice::Postpone(delay), String::new()),
-            JobError::Reject(reason) => Self::choosing(Choice::Reject, reason),
-        }
-    }
+/// Returns whether the commit lacks room.
+pub(crate) fn may_commit_later(error: &Error) -> bool {
+    let lack_of_room =
+        [Cause::TopicFull, Cause::TenantFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
+    lack_of_room.into_iter().any(|cause| error.has_cause(cause))
 }

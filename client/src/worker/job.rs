@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_protocol::op::DEFAULT_GROUP;
 
 use super::delivery::Delivery;
+use super::failure::{Choice, HandlerFailure};
 use super::job_lock::JobLock;
 use super::locks::job_is_over;
 use crate::client::Client;
@@ -185,5 +186,19 @@ pub enum JobError {
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for JobError {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
+    }
+}
+
+impl From<JobError> for HandlerFailure {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::Failed(error) => Self::of(&*error),
+            JobError::Retry(delay) => Self::choosing(
+                Choice::Retry(delay),
+                format!("the handler has asked for a retry after {delay:?}"),
+            ),
+            JobError::Postpone(delay) => Self::choosing(Choice::Postpone(delay), String::new()),
+            JobError::Reject(reason) => Self::choosing(Choice::Reject, reason),
+        }
     }
 }

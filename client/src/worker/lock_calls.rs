@@ -1,12 +1,14 @@
 //! `job.lock`, and the end of its wait under a `lock_wait`.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::op::{shard_of, shard_of_topic};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::answer::random;
 use super::delivery::Delivery;
@@ -14,11 +16,14 @@ use super::job_lock::JobLock;
 use super::locks::job_is_over;
 use super::rules::outcome::Outcome;
 use crate::claim::{Claim, job_owner};
+use crate::clock::now;
 use crate::decode::{Fields, bytes, duration, list};
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::transport::RetryPolicy;
 
+/// How long a call may exceed its wait while the grant of its lock is on the way to another call.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const BUSY_DELAY_MIN: Duration = Duration::from_secs(1);
 const BUSY_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -60,9 +65,54 @@ impl Delivery {
         let locking = self.run().client.run_to_end(true, |client, abandoned| async move {
             let ttl = options.ttl.unwrap_or(delivery.lease());
             let claim = Claim::new(client, name.clone(), options.mode.for_owner(owner), ttl);
-            delivery.locks.lock(&delivery, &name, claim, options, &abandoned).await
+            delivery.take_lock(&name, claim, options, &abandoned).await
         });
         self.locks.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
+    }
+
+    async fn take_lock(
+        self: &Arc<Self>,
+        name: &Bytes,
+        claim: Claim,
+        options: JobLock,
+        cancel: &CancellationToken,
+    ) -> Result<Option<u64>, Error> {
+        let (state, called_at) = (&self.locks, now());
+        if let Some(token) = state.locks.lock().token(name, options.mode)? {
+            return Ok(Some(token));
+        }
+        let turn = timeout(options.wait.unwrap_or(Duration::MAX), state.turn_to_wait.lock());
+        let turn = cancel.run_until_cancelled(turn).await.ok_or(Error::Closed)?;
+        if let Some(token) = state.locks.lock().token(name, options.mode)? {
+            return Ok(Some(token));
+        }
+        if turn.is_err() {
+            // The wait is over, but the lock may be free. A request without a wait needs no turn.
+            if state.locks.lock().awaited.as_ref() == Some(name) {
+                _ = timeout(GRANT_TIMEOUT, state.wait_for_free_lock(self.client(), name)).await;
+                return state.locks.lock().token(name, options.mode);
+            }
+            let result = state.acquire(name, claim, Some(Duration::ZERO), cancel).await;
+            return state.note(name, options.mode, result);
+        }
+        let asked_at = now();
+        let wait = options.wait.map(|wait| wait.saturating_sub(asked_at - called_at));
+        state.locks.lock().awaited = (wait != Some(Duration::ZERO)).then(|| name.clone());
+        let waiter = self.run().lock_waiters.add(asked_at, wait);
+        let mut acquiring = pin!(state.acquire(name, claim, wait, cancel));
+        let result = tokio::select! {
+            biased;
+            result = &mut acquiring => result,
+            () = self.until_slot_is_needed(), if wait != Some(Duration::ZERO) => {
+                let (result, _) = tokio::join!(acquiring, state.over.run_until_cancelled(self.lend_slot()));
+                drop(waiter);
+                let taken = state.over.run_until_cancelled(self.take_slot_back()).await;
+                taken.unwrap_or(Ok(())).map_err(|outcome| self.end_with(outcome)).and(result)
+            }
+        };
+        state.locks.lock().awaited = None;
+        *state.counted_since.lock() += now() - asked_at;
+        state.note(name, options.mode, result)
     }
 
     /// Returns when the job has waited for `lock_wait`, and the lock has had no new holder for as

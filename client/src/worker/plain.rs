@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::app::{AppRun, GRACE};
 use super::commits::releasing;
-use super::delivery::Delivery;
+use super::delivery::{Delivery, Handler};
 use super::job::{Job, JobError};
 use super::rules::outcome::Outcome;
-use super::settings::{Handler, HandlerOptions, Settings};
+use super::settings::{HandlerOptions, Settings};
 use crate::client::Client;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
@@ -54,12 +54,12 @@ use crate::transaction::Transaction;
 /// - If a key that the transaction watches has changed, the job runs again, without a failure.
 /// - If a topic, the memory or a disk is full, the worker repeats the commit for up to a
 ///   [lease](Worker::lease). Then the job runs again after a growing delay, without a failure.
-/// - To protect the transaction with a lock, use [`Job::lock`]. If it relies on a lock of the client
-///   that is released before the commit, the job becomes a dead letter.
+/// - To protect the transaction with a lock, use [`Job::lock`]. If it relies on a lock of the
+///   client that is released before the commit, the job becomes a dead letter.
 /// - With several shards, the topic and all names in the transaction need the same `{tag}`.
 ///   Otherwise the job becomes a dead letter.
-/// - If the transaction is empty, the next job does not wait for the acknowledgement. So a crash can
-///   repeat up to 256 finished handlers besides those that were running.
+/// - If the transaction is empty, the next job does not wait for the acknowledgement. So a crash
+///   can repeat up to 256 finished handlers besides those that were running.
 /// - Each handler is a task. Move work that blocks to [`tokio::task::spawn_blocking`], so that the
 ///   leases are extended in time.
 #[derive(Debug, Clone)]
@@ -143,14 +143,13 @@ impl Worker {
     {
         let Self { client, topic, options, grace } = self;
         let concurrency = options.concurrency.unwrap_or(1);
-        let settings =
-            Settings { client: client.clone(), topic, setup: None, handler: plain_handler(handler), options };
+        let settings = Settings { client: client.clone(), topic, setup: None, options };
         settings.check()?;
         let stop = async {
             stop.await;
             Ok(())
         };
-        AppRun::new(&client, vec![settings], concurrency, grace).until(stop).await
+        AppRun::new(&client, vec![(settings, plain_handler(handler))], concurrency, grace).until(stop).await
     }
 }
 

@@ -103,7 +103,8 @@ struct Announcer {
 }
 
 impl Announcer {
-    /// Repeats what the cluster refuses for now, until the connection ends or a new run has the name.
+    /// Repeats what the cluster refuses for now, until the connection ends or a new run has the
+    /// name.
     async fn withdraw(self: Arc<Self>) {
         let Announced { connection, mut topics } = std::mem::take(&mut *self.announced.lock());
         let Transport { state, run_names, .. } = &*self.transport;

@@ -4,13 +4,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use tracing::{error, warn};
+use tracing::warn;
 
-use super::app::RunContext;
 use super::consumer::Fetched;
+use super::context::RunContext;
 use super::slot::Slot;
 use super::slots::SharedSlots;
 use crate::clock::now;
@@ -49,11 +49,7 @@ impl Run {
             tokio::select! {
                 biased;
                 () = &mut shutting_down => return Error::Closed,
-                Some(ended) = self.tasks.join_next() => {
-                    if let Err(error) = result_of(ended) {
-                        return error;
-                    }
-                }
+                Some(ended) = self.tasks.join_next() => if let Ok(Err(error)) = ended { return error },
                 job = slots.next() => match job {
                     Ok((handler, job, slot)) => drop(self.tasks.spawn(start(handler, job, slot))),
                     Err(error) => return error,
@@ -115,22 +111,12 @@ async fn drain(
     loop {
         let was_stalled = only_wait(tasks.len());
         match timeout(STALL_CHECK_INTERVAL, tasks.join_next()).await {
-            Ok(Some(ended)) => result = result.and(result_of(ended)),
+            Ok(Some(ended)) => result = result.and(ended.unwrap_or(Ok(()))),
             Ok(None) => return result,
             Err(_) if was_stalled && only_wait(tasks.len()) => context.cancelled.cancel(),
             Err(_) => {}
         }
     }
-}
-
-/// A delivery can panic outside its handler, for example in a subscriber of its log.
-fn result_of(delivery: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
-    delivery.unwrap_or_else(|cause| {
-        if cause.is_panic() {
-            error!(cause = ?cause.to_string(), "a job was not acknowledged, and is redelivered when its lease expires");
-        }
-        Ok(())
-    })
 }
 
 impl Drop for Run {

@@ -1,6 +1,5 @@
 //! One handler of an app: its topic and its options.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use quorate_protocol::limits::{DURATION_MAX, MESSAGE_LEASE, PREFETCH_MAX};
 use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 
-use super::delivery::Delivery;
 use crate::arguments::group_option;
 use crate::client::Client;
 use crate::decode::{Fields, bytes, list, number};
@@ -17,8 +15,8 @@ use crate::error::Error;
 use crate::topic_setup::{TopicSetup, is_full};
 use crate::transport::RetryPolicy;
 
-/// Options of one handler in an app, for `App::handler_with` and `App::topic_handler_with`. Those of
-/// `App::handler_defaults` apply to all handlers.
+/// Options of one handler in an app, for `App::handler_with` and `App::topic_handler_with`. Those
+/// of `App::handler_defaults` apply to all handlers.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct HandlerOptions {
@@ -63,16 +61,12 @@ impl HandlerOptions {
         Self { is_detached: true, ..self }
     }
 
-    /// Sets the [consumer group](Client::add_group) of a plain topic's handler. Default: the default
-    /// group.
+    /// Sets the [consumer group](Client::add_group) of a plain topic's handler. Default: the
+    /// default group.
     pub fn group(self, group: impl Into<Bytes>) -> Self {
         Self { group: group_option(group), ..self }
     }
 }
-
-/// Starts the program's handler. The returned future answers the job.
-pub(crate) type Handler =
-    Arc<dyn Fn(Arc<Delivery>) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> + Send + Sync>;
 
 #[derive(Clone)]
 pub(crate) struct Settings {
@@ -80,7 +74,6 @@ pub(crate) struct Settings {
     pub(crate) topic: Bytes,
     /// Only a task has one.
     pub(crate) setup: Option<Arc<TopicSetup>>,
-    pub(crate) handler: Handler,
     pub(crate) options: HandlerOptions,
 }
 

@@ -13,8 +13,8 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use super::answer::Answer;
-use super::app::RunContext;
 use super::consumer::{Consumer, Fetched};
+use super::context::RunContext;
 use super::rules::turns::Turns;
 use super::settings::Settings;
 use super::slot::{Change, PROCESS, Pass, Slot};
