@@ -11,6 +11,7 @@ use quorate_protocol::reply::{Code, Failure, Reply};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::mistakes;
 use crate::transport::{Request, RetryPolicy};
 
 impl Client {
@@ -41,6 +42,7 @@ impl Client {
         stop: impl Future,
     ) -> Result<Reply, Error> {
         let args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
+        mistakes::check_words(self.transport(), &args)?;
         let command = parse(&args);
         if let Ok(Command::Connection(command)) = &command {
             check_database_stays(command, self.database())?;

@@ -9,44 +9,36 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::job_lock::{JobLock, Mode};
-use super::lock_waiters::LockWaiters;
+use super::job_lock::Mode;
 use crate::claim::Claim;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
 
-/// How long a call may exceed its wait while the grant of its lock is on the way to another call.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What a job shares with its worker.
-#[derive(Debug)]
-pub(crate) struct SharedState {
-    pub(super) lease: Duration,
-    pub(super) over: CancellationToken,
+pub(crate) struct JobLocks {
+    pub(crate) over: CancellationToken,
     /// All locks of a job have one owner, so that the cluster can detect a deadlock.
     pub(super) owner: OnceLock<Bytes>,
     /// Calls wait in turn, so that a job takes its locks in the order in which it has asked.
-    turn_to_wait: tokio::sync::Mutex<()>,
-    locks: Mutex<Locks>,
-    waiters_of_run: Arc<LockWaiters>,
+    pub(super) turn_to_wait: tokio::sync::Mutex<()>,
+    pub(super) locks: Mutex<Locks>,
     /// The start of the job, moved by the time that it has waited for locks.
-    counted_since: Mutex<Instant>,
+    pub(super) counted_since: Mutex<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Locks {
+pub(super) struct Locks {
     held: Vec<(KeptLock, Mode)>,
     /// The lock for which the call with `turn_to_wait` may be waiting in the cluster.
-    awaited: Option<Bytes>,
+    pub(super) awaited: Option<Bytes>,
     /// Two requests of one owner for one lock would replace each other. See `Claim::in_turn`.
     turns_to_claim: BTreeMap<Bytes, Arc<tokio::sync::Mutex<()>>>,
     last_error: Option<Error>,
 }
 
 impl Locks {
-    fn token(&self, name: &Bytes, wanted: Mode) -> Result<Option<u64>, Error> {
+    pub(super) fn token(&self, name: &Bytes, wanted: Mode) -> Result<Option<u64>, Error> {
         match self.held.iter().find(|(kept, _)| kept.held().name() == name) {
             Some((_, mode)) if *mode != wanted => Err(Error::Usage(
                 "the job holds this lock in another mode; use the same mode in each call".into(),
@@ -56,15 +48,13 @@ impl Locks {
     }
 }
 
-impl SharedState {
-    pub(super) fn new(lease: Duration, waiters_of_run: Arc<LockWaiters>) -> Self {
+impl JobLocks {
+    pub(super) fn new() -> Self {
         Self {
-            lease,
             over: CancellationToken::new(),
             owner: OnceLock::new(),
             turn_to_wait: tokio::sync::Mutex::default(),
             locks: Mutex::default(),
-            waiters_of_run,
             counted_since: Mutex::new(now()),
         }
     }
@@ -75,7 +65,6 @@ impl SharedState {
         now() - *self.counted_since.lock()
     }
 
-    #[cfg(feature = "tasks")]
     pub(crate) async fn without_time_limit<T>(&self, work: impl Future<Output = T>) -> T {
         let _turn = self.turn_to_wait.lock().await;
         let started_at = now();
@@ -89,55 +78,12 @@ impl SharedState {
         self.locks.lock().last_error.as_ref() == Some(error)
     }
 
-    /// Marks the job as over, and returns its locks.
-    pub(crate) fn end(&self) -> Vec<KeptLock> {
-        self.over.cancel();
-        self.take_locks()
-    }
-
-    pub(crate) fn take_locks(&self) -> Vec<KeptLock> {
+    pub(crate) fn take(&self) -> Vec<KeptLock> {
         self.locks.lock().held.drain(..).map(|(kept, _)| kept).collect()
     }
 
-    pub(super) async fn lock(
-        &self,
-        client: &Client,
-        name: &Bytes,
-        claim: Claim,
-        options: JobLock,
-        cancel: &CancellationToken,
-    ) -> Result<Option<u64>, Error> {
-        let called_at = now();
-        if let Some(token) = self.locks.lock().token(name, options.mode)? {
-            return Ok(Some(token));
-        }
-        let turn = timeout(options.wait.unwrap_or(Duration::MAX), self.turn_to_wait.lock());
-        let turn = cancel.run_until_cancelled(turn).await.ok_or(Error::Closed)?;
-        if let Some(token) = self.locks.lock().token(name, options.mode)? {
-            return Ok(Some(token));
-        }
-        if turn.is_err() {
-            // The wait is over, but the lock may be free. A request without a wait needs no turn.
-            if self.locks.lock().awaited.as_ref() == Some(name) {
-                _ = timeout(GRANT_TIMEOUT, self.wait_for_free_lock(client, name)).await;
-                return self.locks.lock().token(name, options.mode);
-            }
-            let result = self.acquire(name, claim, Some(Duration::ZERO), cancel).await;
-            return self.note(name, options.mode, result);
-        }
-        let asked_at = now();
-        let wait = options.wait.map(|wait| wait.saturating_sub(asked_at - called_at));
-        self.locks.lock().awaited = (wait != Some(Duration::ZERO)).then(|| name.clone());
-        let waiter = self.waiters_of_run.add(asked_at, wait);
-        let result = self.acquire(name, claim, wait, cancel).await;
-        drop(waiter);
-        self.locks.lock().awaited = None;
-        *self.counted_since.lock() += now() - asked_at;
-        self.note(name, options.mode, result)
-    }
-
     /// Waits for the call that has asked for this lock, unless that call waits for another owner.
-    async fn wait_for_free_lock(&self, client: &Client, name: &Bytes) {
+    pub(super) async fn wait_for_free_lock(&self, client: &Client, name: &Bytes) {
         while self.locks.lock().awaited.as_ref() == Some(name) {
             let Ok(info) = Box::pin(client.lock_info(name.clone())).await else { return };
             let is_granted = info.holders.iter().any(|holder| Some(&holder.owner) == self.owner.get());
@@ -147,7 +93,7 @@ impl SharedState {
         }
     }
 
-    async fn acquire(
+    pub(super) async fn acquire(
         &self,
         name: &Bytes,
         claim: Claim,
@@ -172,7 +118,7 @@ impl SharedState {
         }
     }
 
-    fn note(
+    pub(super) fn note(
         &self,
         name: &Bytes,
         mode: Mode,

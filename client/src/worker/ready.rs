@@ -1,14 +1,14 @@
-//! The fetched jobs of one task that wait for a slot.
+//! The fetched jobs of one handler that wait for a slot.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::consumer::Consumer;
-use super::lease::Fetched;
+use super::consumer::{Consumer, Fetched};
+use super::rules::prefetch::{Prefetch, RunningJob, fetch_count};
+use super::settings::Settings;
 use crate::message::Message;
-use crate::worker::rules::prefetch::{Prefetch, RunningJob, fetch_count};
 
 const READY_BYTES_MAX: usize = 16 << 20;
 const READY_FOR_MAX: Duration = Duration::from_secs(1);
@@ -24,22 +24,18 @@ struct Ready {
 pub(super) struct ReadyJobs {
     pub(super) consumer: Consumer,
     pub(super) prefetch: Prefetch,
+    /// The program has chosen how many jobs to fetch ahead. These wait for as long as they must.
+    pub(super) fixed_ahead: Option<usize>,
     jobs: VecDeque<Ready>,
     size_bytes: usize,
     /// So many jobs of the last FETCH are for free slots.
     fetched_for_slots: usize,
 }
 
-/// Which jobs go back to their topic if they find no slot in time.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Requeue {
-    All,
-    Prefetched,
-}
-
 impl ReadyJobs {
     pub(super) fn new(consumer: Consumer) -> Self {
         Self {
+            fixed_ahead: consumer.settings.options.prefetch.map(|jobs| jobs as usize),
             consumer,
             prefetch: Prefetch::default(),
             jobs: VecDeque::new(),
@@ -63,28 +59,29 @@ impl ReadyJobs {
     }
 
     pub(super) fn admit(&mut self, jobs: Vec<Fetched>, received_at: Instant) {
-        let connection = self.consumer.client.connections();
+        let connection = self.consumer.settings.client.connections();
         for (at, job) in jobs.into_iter().enumerate() {
             self.size_bytes += job.message.body.len();
             // QINFO shows no tenants if it comes between their jobs.
             self.prefetch.has_tenants |= job.message.tenant.is_some();
-            self.jobs.push_back(Ready {
-                job,
-                received_at,
-                connection,
-                is_ahead: at >= self.fetched_for_slots,
-            });
+            let is_suspect = job.row.suspect > 0;
+            let is_ahead = at >= self.fetched_for_slots && self.fixed_ahead.is_none();
+            // A suspect would have to wait for each job that starts before it.
+            let place = if is_suspect { 0 } else { self.jobs.len() };
+            self.jobs
+                .insert(place, Ready { job, received_at, connection, is_ahead: is_ahead && !is_suspect });
         }
     }
 
-    /// Discards the first jobs while they must not start. Returns whether it has requeued any.
-    pub(super) fn discard_stale(&mut self, requeue: Requeue, now: Instant) -> bool {
+    /// Discards the first jobs while they must not start. Returns whether it has requeued any. With
+    /// `keeps_jobs`, only a prefetched job goes back for lack of a slot.
+    pub(super) fn discard_stale(&mut self, keeps_jobs: bool, now: Instant) -> bool {
         let mut has_requeued = false;
         while let Some(next) = self.jobs.front() {
-            let Consumer { client, lease, is_detached, .. } = &self.consumer;
-            let has_deadline = next.is_ahead || requeue == Requeue::All;
-            let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(*lease / 3);
-            let is_lost = !is_detached && next.connection != client.connections();
+            let settings @ Settings { client, options, .. } = &*self.consumer.settings;
+            let has_deadline = next.is_ahead || !keeps_jobs;
+            let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(settings.lease() / 3);
+            let is_lost = !options.is_detached && next.connection != client.connections();
             if is_late || is_lost || self.held_until(now).is_some_and(|until| until <= now) {
                 self.consumer.give_back(next.job.message.clone());
                 has_requeued = true;
@@ -129,7 +126,7 @@ impl ReadyJobs {
         self.prefetch.held_until(next.job.message.tenant.as_deref(), now)
     }
 
-    fn pop(&mut self) -> Option<Fetched> {
+    pub(super) fn pop(&mut self) -> Option<Fetched> {
         let job = self.jobs.pop_front()?.job;
         self.size_bytes -= job.message.body.len();
         Some(job)
