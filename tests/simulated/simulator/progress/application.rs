@@ -147,7 +147,7 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
         let option = |percent, name: &str, least: u64, choices| {
             client.chance(percent).then(|| format!("{name} {} ", least + host.random_below(choices)))
         };
-        let options = [
+        let mut options = [
             option(delayed, "DELAY", 1, 2000).or_else(|| option(scheduled, "AT", client.unix_ms(), 15_000)),
             option(expiring, "TTL", 100, 8000),
             option(keyed, "KEY", 0, 3),
@@ -155,6 +155,10 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             option(unique, "UNIQUE", 0, 4),
             option(shared, "TENANT", 0, 3),
         ];
+        // A PUB is refused if its UNIQUE text belongs to the job of another tenant.
+        if let [.., Some(unique), Some(tenant)] = &mut options {
+            *unique = format!("{}:{} ", unique.trim_end(), tenant.replace(' ', "").to_lowercase());
+        }
         let ending = if killers > 0 && client.chance(if parent_topic.is_some() { 70 } else { 5 }) {
             killers -= 1;
             Ending::KillsWorker(host.pick(&[2, 2, u32::MAX]))
