@@ -9,7 +9,7 @@ const VALUES: &[(&str, &str)] = &[
     ("0", "cursor database shard version revision mark"),
     (
         "word",
-        "field value message text g group owner worker argument name user password command section pattern",
+        "field value message text g group owner worker argument name tenant user password command section pattern",
     ),
     ("string", "type"),
     ("all", "category"),

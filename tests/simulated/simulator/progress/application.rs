@@ -155,9 +155,9 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             option(unique, "UNIQUE", 0, 4),
             option(shared, "TENANT", 0, 3),
         ];
-        // A PUB is refused if its UNIQUE text belongs to the job of another tenant.
+        // The UNIQUE text of another tenant would be an error.
         if let [.., Some(unique), Some(tenant)] = &mut options {
-            *unique = format!("{}:{} ", unique.trim_end(), tenant.replace(' ', "").to_lowercase());
+            *unique = format!("{}{}", unique.trim_end(), tenant.replace("TENANT ", ":"));
         }
         let ending = if killers > 0 && client.chance(if parent_topic.is_some() { 70 } else { 5 }) {
             killers -= 1;

@@ -159,8 +159,8 @@ impl Message {
         self.details()?.first_id
     }
 
-    /// Returns true for the dead letter of `commands/unread.rs`. No other one with `JobDetails` lacks
-    /// a first ID. A header would be no proof, because each publisher can set it.
+    /// Returns true for the dead letter of `commands/unread.rs`. No other one with `JobDetails`
+    /// lacks a first ID. A header would be no proof, because each publisher can set it.
     pub(crate) fn is_unread_letter(&self) -> bool {
         self.origin().is_some() && self.details().is_some_and(|details| details.first_id.is_none())
     }

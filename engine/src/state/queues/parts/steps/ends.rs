@@ -5,9 +5,8 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 
 use super::Steps;
-use super::abandoned::Abandoned;
 use super::counts::StepCounts;
-use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState, kind_and_name};
+use super::rows::{Abandoned, DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState, kind_and_name};
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::types::Label;
 use crate::state::work_budget::WorkBudget;
