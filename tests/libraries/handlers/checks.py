@@ -140,7 +140,7 @@ def _check_history(case: Case) -> Iterator[Fault]:
     if (ends := [event.outcome for event in case.history if event.outcome != "failed"]) != expected:
         yield Fault("the history has other ends", f"expected {expected}, got {ends}")
     for worker in {event.worker for event in case.history}:
-        if not re.fullmatch(rf"{re.escape(socket.gethostname())}:\d+", worker or ""):
+        if not re.fullmatch(rf"{re.escape(socket.gethostname())}:\d+(#\d+)?", worker or ""):
             yield Fault("an event does not name its worker", str(worker))
 
 
