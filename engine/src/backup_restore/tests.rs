@@ -23,7 +23,6 @@ use super::*;
 use crate::journal::Configuration;
 use crate::snapshot::{Loader, Writer};
 use crate::state::dedup::Lookup;
-use crate::state::ordered_table::Rows;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester};
 use crate::state::work_budget::WorkBudget;
 
@@ -100,13 +99,14 @@ impl Old {
 
 /// Returns the rows of each table, in the encoding of a snapshot.
 fn table_rows(state: &mut State) -> BTreeMap<u64, Vec<u8>> {
-    let encode = |table: &mut dyn Rows| {
-        let mut out = Vec::new();
+    let mut rows = BTreeMap::<u64, Vec<u8>>::new();
+    // The two sections of a database share one ID.
+    for table in state.tables(FeatureLevel::NEWEST) {
+        let out = rows.entry(table.id().number()).or_default();
         table.begin_snapshot_scan();
-        assert!(!table.write_rows(usize::MAX, &mut out).1, "one call returns all rows");
-        (table.id().number(), out)
-    };
-    state.tables(FeatureLevel::NEWEST).into_iter().map(encode).collect()
+        assert!(!table.write_rows(usize::MAX, out).1, "one call returns all rows");
+    }
+    rows
 }
 
 fn number(reply: &Reply) -> u64 {

@@ -106,13 +106,13 @@ fn the_longest_history_loses_its_oldest_events_and_the_log_has_their_sum() {
     drop(&mut q, 2 * one + 1, 0, 3);
     assert_eq!([bodies(&mut q, "long").join(" "), bodies(&mut q, "short").join(" ")], ["m5 m4 m3", "m1 m0"]);
     assert!(
-        matches!(&q.take_output()[..], [line] if line.contains("the 3 oldest") && line.contains("\"long\""))
+        matches!(&q.take_output()[..], [line] if line.contains("3 history events") && line.contains("\"long\""))
     );
     drop(&mut q, 0, 1, 1);
     drop(&mut q, 0, u64::MAX, 4);
     assert_eq!(q.take_output(), [""; 0]);
     q.advance(10_000);
-    assert!(matches!(&q.take_output()[..], [line] if line.contains("the 5 oldest")));
+    assert!(matches!(&q.take_output()[..], [line] if line.contains("5 history events")));
     assert_eq!(q.state.take_counts().dropped[DropCause::HistoryRoom as usize], 8);
 }
 
