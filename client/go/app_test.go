@@ -185,8 +185,11 @@ func TestAnAppCancelsARemovedJobAndAcknowledgesOneThatAHookSkips(t *testing.T) {
 	equal(t, field(q, "QINFO", task.Topic(), "messages"), 0)
 }
 
+// It is not parallel, because its jobs become suspects, which hold up all jobs of the process.
 func TestTheJobsOfAnAppCommitOnceThroughLostConnections(t *testing.T) {
-	q, direct, p := withProxy(t, nil)
+	url := quoratetest.Start(t)
+	p := startProxy(t, url)
+	q, direct := connect(t, p.url, nil), connect(t, url, nil)
 	const jobs = 600
 	var tasks []quorate.TaskDefinition[int, int]
 	for number := range 6 {
