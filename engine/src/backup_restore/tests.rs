@@ -114,6 +114,19 @@ fn number(reply: &Reply) -> u64 {
     u64::try_from(*n).expect("the number is positive")
 }
 
+/// Leaves a waiting job with a key, and a child whose failure it has caught.
+fn start_workflow(old: &mut Old) {
+    let id = number(&old.run("PUB flow m TENANT acme"));
+    old.run("FETCH flow");
+    let child = number(&old.run(&format!("PUB flow child PARENT flow {id}@1 child")));
+    for line in ["FETCH flow", &format!("NACK flow {child} DEAD"), &format!("QSTEP flow {id}@1 child error:")]
+    {
+        old.run(line);
+    }
+    assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
+    assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
+}
+
 /// Leaves a job that must run alone, on a topic with the settings of level 8, and one that has
 /// survived alone.
 fn crash_jobs(old: &mut Old) {
@@ -190,15 +203,7 @@ fn full() -> (Old, Vec<u64>) {
     for line in ["QSET slow RATE 1 1000", "FETCH slow", &nack, "QPAUSE slow"] {
         old.run(line);
     }
-    let id = number(&old.run("PUB flow m TENANT acme"));
-    old.run("FETCH flow");
-    let child = number(&old.run(&format!("PUB flow child PARENT flow {id}@1 child")));
-    for line in ["FETCH flow", &format!("NACK flow {child} DEAD"), &format!("QSTEP flow {id}@1 child error:")]
-    {
-        old.run(line);
-    }
-    assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
-    assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
+    start_workflow(&mut old);
     assert_eq!(old.run("FETCH crashing"), Reply::Nil, "the connection is reserved");
     old.apply(None, Work::SetUnreached([(NodeId(1), old.session)].into()));
     let hold = JobHold { begun_max: 1, ..JobHold::default() };
