@@ -118,10 +118,11 @@ impl Supply {
         self.is_fetching = true;
         self.ready.consumer.stop = CancellationToken::new();
         let consumer = self.ready.consumer.clone();
-        let has_running_jobs = !self.ready.prefetch.running.is_empty();
+        // A ready job starts before this request is sent.
+        let has_jobs = self.has_jobs() || !self.ready.prefetch.running.is_empty();
         self.request(host, async move {
             Event::Fetched(match block {
-                None if has_running_jobs => consumer.fetch_beside_slow_jobs(count, idle_block()).await,
+                None if has_jobs => consumer.fetch_beside_slow_jobs(count, idle_block()).await,
                 block => consumer.fetch(count, block.unwrap_or_else(idle_block)).await,
             })
         });
