@@ -127,7 +127,7 @@ fn only_the_oldest_jobs_use_the_last_parts_of_the_reserve() {
     assert_eq!(shard.code(&format!("QSTEP {} second v", receipts[3])), None);
     assert_eq!(shard.code("LOCK of:a:handler"), None);
 
-    shard.fill(12);
+    shard.fill(11);
     assert_eq!(shard.code(&format!("QSTEP {} third v", receipts[3])), Some(Code::Oom));
     assert_eq!(shard.code(&format!("QSTEP {} second v", receipts[0])), None);
     shard.fill(9);
@@ -169,7 +169,7 @@ fn jobs_that_wait_for_a_month_give_their_places_to_others() {
 fn a_job_that_has_used_the_reserve_keeps_its_place_while_it_sleeps_also_after_a_restart() {
     let mut shard = Shard::new(FeatureLevel::NEWEST);
     shard.begin(&SIX);
-    shard.fill(12);
+    shard.fill(11);
     let (bodies, receipts) = shard.fetch("t");
     assert_eq!(bodies, ["a"]);
     shard.ask(&format!("QWAIT {} SLEEP s 20000", receipts[0]));
@@ -177,7 +177,7 @@ fn a_job_that_has_used_the_reserve_keeps_its_place_while_it_sleeps_also_after_a_
         let id = shard.0.submit_to_node(node, NodeCommand::Snapshot);
         shard.0.run_until("the snapshot", |cluster| cluster.answer(node, id).is_some());
         shard.0.start(node);
-        shard.fill(12);
+        shard.fill(11);
         shard.0.run(5 * SECOND);
         assert_eq!(shard.fetch("t").0, [""; 0]);
     }

@@ -304,7 +304,12 @@ fn by_default_neither_the_history_nor_a_search_shows_the_content_of_jobs() {
         let data = get(&format!("/page/jobs?topic=t&state=leased&id={id}"));
         assert_eq!(data["past"]["events"][0]["outcome"], newest_event);
         assert!(data.to_string().contains("web-1") && data.to_string().contains("charge"), "{data}");
-        assert_eq!(get("/page/search?match=*&tenant=acme")["found"]["rows"][0]["state"], state);
+        // The unread message becomes a dead letter of the same tenant.
+        let found = get("/page/search?match=*&tenant=acme");
+        assert!(
+            found["found"]["rows"].as_array().unwrap().iter().any(|row| row["state"] == state),
+            "{found}"
+        );
         client.ask(&format!("ACK t {id} RESULT SECRET-RESULT HISTORY"));
     }
     let hidden = json!({ "is_hidden": true });

@@ -7,7 +7,7 @@ import griffe
 # Only the library creates these.
 INTERNAL = {
     f"{name}.__init__"
-    for name in ("AsyncJobHandle", "JobHandle", "AsyncLock", "AsyncWorker", "Lock", "Worker")
+    for name in ("AsyncJobHandle", "JobHandle", "AsyncLock", "AsyncWorker", "Lock", "Worker", "_WorkerBase")
 } | {
     f"{prefix}Task{name}.__init__"
     for prefix in ("", "Async")

@@ -228,23 +228,20 @@ class SecureTest(NodeTest):
         self.q = self.connect(self.url, ca_file=self.cluster.ca_file)
 
     def test_a_job_lock_in_another_shard_is_refused_at_once(self) -> None:
-        topic, errors = self.name + "{b}", []
+        topic, held = self.name + "{b}", []
 
         @self.q.worker(topic)
         def worker(job: quorate.Job) -> None:
             # Of four shards, the tags b and f select the first.
-            for tag in ("{a}", "{b}", "{f}"):
-                try:
-                    job.lock(self.name + tag)
-                except quorate.UsageError as error:
-                    errors.append((tag, str(error).split()[-1]))
-            job.transaction.increment(topic)
+            for tag in ("{b}", "{f}", "{a}"):
+                job.lock(self.name + tag)
+                held.append(tag)
 
-        self.q.publish(topic, "")
+        job = self.q.submit(topic, "")
         self.start_worker(worker)
-        poll("it commits", lambda: self.q.get(topic))
-        self.assertEqual(errors, [("{a}", "{b}")])
-        self.assertEqual(self.q.increment(topic), 2)
+        with self.assertRaisesRegex(quorate.JobFailedError, "begin its name with {b}"):
+            job.result(timeout=60)
+        self.assertEqual(held, ["{b}", "{f}"])
 
     def test_a_refused_login_names_its_cause(self) -> None:
         ca_file, open_node = self.cluster.ca_file, shared_node().nodes[0].address

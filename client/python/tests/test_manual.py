@@ -70,7 +70,8 @@ class ManualTest(PageTest):
     def test_hosts(self):
         self.open("docs/coding/hosts.md")
         # hosts/frameworks.py runs these, with the frameworks and Postgres.
-        del self.examples["Django"], self.examples["FastAPI and SQLAlchemy"], self.examples["Process pools"]
+        for heading in "Django", "Flask", "FastAPI and SQLAlchemy", "Process pools":
+            del self.examples[heading]
         application = self.execute("One client in the module")["application"]
         self.assertEqual([application({}, lambda *_: None) for _ in "12"], [[b"visit 1\n"], [b"visit 2\n"]])
 

@@ -256,6 +256,8 @@ def outcomes(stage: Stage, client: str) -> str:
     rows = TABLE + TABLE_OF_RESULTS * (client != "rust")
     if client == RUST_TASKS:
         rows = [row for row in rows if row[1] not in ONLY_FOR_PLAIN_TOPICS] + TABLE_OF_TASKS
+    if client == "rust":
+        rows = [row for row in rows if row[0] != "write+headers"] + TABLE_OF_TASKS
     # Encoding a large value blocks a driver with one thread, which would stall the other rows.
     small = [row for row in rows if "large" not in row[0]]
     shares = [small[first::_ROWS_AT_ONCE] for first in range(_ROWS_AT_ONCE)]

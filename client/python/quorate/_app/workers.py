@@ -1,6 +1,7 @@
 """A worker is an app with one handler. The blocking workers wrap the same code."""
 
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any, Generic, TypeVar
 
 from .._arguments import Duration, Name, seconds
@@ -33,13 +34,15 @@ class _WorkerBase:
         """
         await self._app.run(self._settings())
 
-    def running(self) -> AbstractAsyncContextManager[None]:
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
         """Runs the worker in the background during a `with` block, such as a web server's life.
 
         The end of the block stops it, as `stop` does. It handles no signal. An error that ends the
         worker is logged at once, and is raised at the end of the block.
         """
-        return self._app.running(self._settings())
+        async with self._app.running(self._settings()):
+            yield
 
     def stop(self) -> None:
         """Makes `run` return, also if it has not begun yet. Safe in any thread or signal handler.
