@@ -97,6 +97,10 @@ impl Supply {
     pub(super) fn fill(&mut self, host: &mut Host, concurrency: usize, now: Instant) {
         if !self.is_fetching {
             let ahead = self.count_ahead(host, now);
+            // A ready job starts first, or its handler could block the runtime beside this FETCH.
+            if ahead == 0 && host.turns.next_task().is_some() {
+                return;
+            }
             let block = (ahead > 0 && self.ready.fixed_ahead.is_none()).then_some(BLOCK_AHEAD);
             self.fetch(host, concurrency - self.ready.prefetch.running.len(), ahead, block);
         }
@@ -118,11 +122,10 @@ impl Supply {
         self.is_fetching = true;
         self.ready.consumer.stop = CancellationToken::new();
         let consumer = self.ready.consumer.clone();
-        // A ready job starts before this request is sent.
-        let has_jobs = self.has_jobs() || !self.ready.prefetch.running.is_empty();
+        let has_running_jobs = !self.ready.prefetch.running.is_empty();
         self.request(host, async move {
             Event::Fetched(match block {
-                None if has_jobs => consumer.fetch_beside_slow_jobs(count, idle_block()).await,
+                None if has_running_jobs => consumer.fetch_beside_slow_jobs(count, idle_block()).await,
                 block => consumer.fetch(count, block.unwrap_or_else(idle_block)).await,
             })
         });
