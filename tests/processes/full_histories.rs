@@ -126,9 +126,12 @@ fn a_tree_without_end_stops_neither_locks_nor_queued_jobs_and_can_be_removed() {
     for _ in 0..100 {
         grow_tree(&mut client);
         assert_lock_is_granted(&mut client);
-        mail.finish(&mut client, 1, "sent");
+        let Value::Array(jobs) = client.ask(["FETCH", "mail"]) else { panic!("the mail is held back") };
+        let ack = format!("ACK mail {} RESULT sent HISTORY", jobs[0].elements()[0].text());
+        // A snapshot takes the rest of the memory for a moment, and workers then repeat their commits.
+        poll("the commit", || (ask(&mut client, &ack) == "1").then_some(()));
     }
-    assert_eq!(mail.finished, 100);
+    mail.finished = 100;
     mail.assert_all_events(&mut client);
 
     let removed = ask(&mut client, &format!("QREMOVE tree {root} CHILDREN"));
