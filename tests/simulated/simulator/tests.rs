@@ -202,11 +202,10 @@ fn find_in_simulation(bug: Bug, property: &str, known: u64) -> Result<(), String
         progress::RECORDS,
     ]
     .contains(&property);
-    let only_scenario = match bug {
-        // A general check finds this bug, but only one scenario compares old logs.
-        Bug::OldEntriesRaised => Some("old logs open whole".to_owned()),
-        _ => quorate_sim::is_checked_by_scenario(property).then(|| property.to_owned()),
-    };
+    // With this bug, an earlier scenario violates another property first.
+    let scenario =
+        if bug == Bug::OldEntriesRaised { "old logs open whole after a stop of all nodes" } else { property };
+    let only_scenario = quorate_sim::is_checked_by_scenario(scenario).then(|| scenario.to_owned());
     let settings = Settings { bug: Some(bug), only_progress, only_scenario, ..settings(5) };
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
     let seed = seeds
