@@ -42,6 +42,11 @@ def fields(cls):
     return [name for name, member in cls.members.items() if member.is_attribute]
 
 
+def is_awaited(member):
+    """A context manager is called in the same way, whichever `def` has made it."""
+    return "async" in member.labels and not any("contextmanager" in str(it.value) for it in member.decorators)
+
+
 def further_breaks(old, new):
     """Yields what griffe does not look for."""
     for name in map(str, old.exports):
@@ -54,7 +59,7 @@ def further_breaks(old, new):
                 yield f"{name}: the tuple has other fields"
             for member in old[name].members.values():
                 present = new[name].all_members.get(member.name, member)
-                if member.is_public and "async" in member.labels ^ present.labels:
+                if member.is_public and is_awaited(member) != is_awaited(present):
                     yield f"{name}.{member.name}: it has changed between def and async def"
 
 

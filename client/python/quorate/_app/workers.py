@@ -1,7 +1,6 @@
 """A worker is an app with one handler. The blocking workers wrap the same code."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar
 
 from .._arguments import Duration, Name, seconds
@@ -34,15 +33,13 @@ class _WorkerBase:
         """
         await self._app.run(self._settings())
 
-    @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
+    def running(self) -> AbstractAsyncContextManager[None]:
         """Runs the worker in the background during a `with` block, such as a web server's life.
 
         The end of the block stops it, as `stop` does. It handles no signal. An error that ends the
         worker is logged at once, and is raised at the end of the block.
         """
-        async with self._app.running(self._settings()):
-            yield
+        return self._app.running(self._settings())
 
     def stop(self) -> None:
         """Makes `run` return, also if it has not begun yet. Safe in any thread or signal handler.
