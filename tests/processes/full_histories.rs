@@ -126,9 +126,12 @@ fn a_tree_without_end_stops_neither_locks_nor_queued_jobs_and_can_be_removed() {
     for _ in 0..100 {
         grow_tree(&mut client);
         assert_lock_is_granted(&mut client);
-        let Value::Array(jobs) = client.ask(["FETCH", "mail"]) else { panic!("the mail is held back") };
-        let ack = format!("ACK mail {} RESULT sent HISTORY", jobs[0].elements()[0].text());
-        // A snapshot briefly takes the rest of the memory, and workers then repeat their commits.
+        // A snapshot briefly takes the rest of the memory, and workers then repeat their requests.
+        let id = poll("a mail", || match client.ask(["FETCH", "mail"]) {
+            Value::Array(jobs) => Some(jobs[0].elements()[0].text()),
+            _ => None,
+        });
+        let ack = format!("ACK mail {id} RESULT sent HISTORY");
         poll("the commit", || (ask(&mut client, &ack) == "1").then_some(()));
     }
     mail.finished = 100;
