@@ -878,7 +878,9 @@ impl State {
     /// The number of rows in a table. 0 for the tables of messages, which count their size
     /// themselves.
     pub fn row_count(&mut self, id: TableId) -> usize {
-        self.parts().find_map(|part| part.table(id)).map_or(0, |table| table.count())
+        // The two sections of a database share one ID.
+        let tables = self.tables(FeatureLevel::NEWEST).into_iter();
+        tables.filter(|table| table.id() == id).map(|table| table.count()).sum()
     }
 
     /// The sums of `Rows::count` and `Rows::excess_bytes` over the tables of the present level.
