@@ -78,6 +78,12 @@ impl MemberSettings {
         let old =
             core::mem::replace(self, Self::new(self.me, self.shard_count, self.configured, list, self.bug));
         self.logged = self.differences();
+        // When the level rises, the nodes announce the new default one after the other.
+        let is_default =
+            |it: &SharedSettings| [STORE_MEMORY, STORE_MEMORY_UNLIMITED].contains(&it.store_max_bytes);
+        if self.by_node.values().all(is_default) {
+            self.logged.retain(|difference| !difference.starts_with("--store-max-memory"));
+        }
         for difference in self.logged.iter().filter(|difference| !old.logged.contains(difference)) {
             let line =
                 format!("the settings of the members differ: {difference}; give all nodes the same value");
