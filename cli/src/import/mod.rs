@@ -195,6 +195,10 @@ impl Import<'_> {
             let mut extra_keys = ExtraKeys::new(client, self.args.pattern.as_ref());
             while let Some(names) = extra_keys.next(&mut self.reader.source, from).await? {
                 if deletes && !names.is_empty() {
+                    if !self.report.has_found_keys() {
+                        let text = "the source has none of the requested keys, so nothing is deleted; check its database and --match";
+                        return Err(CliError::new(REFUSED, text));
+                    }
                     client.del(names.clone()).await?;
                 }
                 names.into_iter().for_each(|name| self.report.add_extra(to, name));

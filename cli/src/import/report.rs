@@ -69,6 +69,10 @@ impl<'a> Report<'a> {
         self.changed.unwrap_or(0)
     }
 
+    pub(super) fn has_found_keys(&self) -> bool {
+        self.totals.keys() > 0 || self.skipped() > 0
+    }
+
     pub(super) fn extra(&self) -> usize {
         self.extra
     }
