@@ -150,6 +150,9 @@ async fn run_command(
         Verb::Other(words) => {
             misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
             let advice = unknown_verbs::advice(&words);
+            if words.get(1).is_some_and(|word| word.eq_ignore_ascii_case("GENPASS")) {
+                screen.make_private();
+            }
             raw_command::once(cluster?, screen, arguments::bytes(words)).await.map_err(|error| match advice {
                 Some(advice) => CliError { text: format!("{}; {advice}", error.text), ..error },
                 None => error,

@@ -243,6 +243,7 @@ fn a_file_that_gets_a_secret_or_a_backup_is_closed_to_other_users() {
         (format!("secret password {}", secret.display()), 0o600),
         ("user add app --prefix app:".to_owned(), 0o600),
         ("snapshot save --stdout".to_owned(), 0o600),
+        ("acl genpass".to_owned(), 0o600),
         (format!("secret ca {}", secret.display()), 0o664),
     ] {
         let file = File::create(scratch.path().join("out")).expect("a file");
