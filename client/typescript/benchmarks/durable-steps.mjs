@@ -5,7 +5,7 @@
 //   unshare -rn sh -c 'ip link set lo up && node benchmarks/durable-steps.mjs SERVER'
 //
 // Restate checks for updates at each start, so this script runs only where loopback is the only
-// network. Its SDK needs Node.js 22. Options:
+// network. Options:
 //
 //   --at-a-time 1,16,128   the numbers of callers, of which each waits for one job at a time
 //   --rounds 3 --seconds 3 --warmup 1

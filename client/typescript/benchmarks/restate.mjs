@@ -19,7 +19,6 @@ const requireFrom = (modules) => createRequire(resolve(modules, "package.json"))
 
 /** Loopback must be the only network, so that Restate's check for updates reaches nobody. */
 export function checkRequirements() {
-  if (!Promise.withResolvers) throw new Error("Restate's SDK needs Node.js 22 or later");
   if (Object.keys(networkInterfaces()).join() === "lo") return;
   throw new Error("run this with only loopback: unshare -rn sh -c 'ip link set lo up && node …'");
 }

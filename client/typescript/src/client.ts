@@ -24,7 +24,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
-import { checkNamedPublication } from "./callers.js";
+import { currentCaller } from "./callers.js";
 import type { Core } from "./core.js";
 import { itemsOf, type Sender } from "./cursor.js";
 import { ConflictError, hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
@@ -1027,7 +1027,7 @@ export class Client {
   }
 
   #checkOwnName(command: Word[]): void {
-    if (namesInPub(command).length > 0) checkNamedPublication(command, this.#transport.cluster);
+    if (namesInPub(command).length > 0) currentCaller()?.checkOwnName(command, this.#transport.cluster);
   }
 
   /** A slow hook must not hold up a caller who has cancelled. */

@@ -1,15 +1,15 @@
 // Reads and writes JSON, and changes the digits of no integer.
-//
-// Node.js 20 has neither `JSON.rawJSON` nor the source text in a reviver. So a large integer passes
-// through `JSON.parse` and `JSON.stringify` as a string that begins with a random mark.
 
 import { isUtf8 } from "node:buffer";
-import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
 const MAY_HAVE_LARGE_NUMBER = /(?<![\d."])\d{16}|\d[eE]\+?\d{3}/;
-// A pattern for whole strings would overflow the stack in a long one.
-const ESCAPE_QUOTE_OR_NUMBER = /\\.|"|-?\d[\d.eE+-]*/g;
+
+// The declarations of TypeScript lack the source text of JSON values.
+const SOURCE_JSON = JSON as unknown as {
+  rawJSON(text: string): unknown;
+  parse(text: string, revive: (name: string, item: unknown, context: { source: string }) => unknown): unknown;
+};
 
 /** Only such a text is written or read differently with `isExact`. */
 export function mayHaveLargeNumber(json: string): boolean {
@@ -29,17 +29,16 @@ export function toJson(value: unknown, isExact: boolean, hasSchema = false): str
   } catch {
     // The value may have a bigint. Any other error comes again below.
   }
-  let mark: string | undefined;
   const json = JSON.stringify(value ?? null, function (this: Record<string, unknown>, name, item: unknown) {
     // An invalid Date has become null already.
     if (!hasSchema || typeof item !== "bigint")
       refuseLoss(item === null && types.isDate(this[name]) ? this[name] : item);
-    if (typeof item === "bigint") return `${(mark ??= randomUUID())}${item}`;
+    if (typeof item === "bigint") return SOURCE_JSON.rawJSON(String(item));
     const isLarge = isExact && typeof item === "number" && Math.abs(item) > Number.MAX_SAFE_INTEGER;
-    return isLarge ? `${(mark ??= randomUUID())}${item.toExponential()}` : item;
+    return isLarge ? SOURCE_JSON.rawJSON(item.toExponential()) : item;
   }) as string | undefined;
   if (json === undefined) throw new TypeError(`JSON cannot hold a ${typeof value}`);
-  return mark ? json.replace(new RegExp(`"${mark}([^"]+)"`, "g"), "$1") : json;
+  return json;
 }
 
 function refuseLoss(value: unknown): void {
@@ -75,24 +74,11 @@ export function readsAsBigint(token: string, isExact: boolean): boolean {
 export function fromJson(bytes: Buffer, isExact: boolean): unknown {
   if (!isUtf8(bytes)) throw new SyntaxError("the bytes are not UTF-8");
   const json = bytes.toString();
-  // This also checks the syntax, on which `markLargeIntegers` relies.
-  const value: unknown = JSON.parse(json);
-  if (!mayHaveLargeNumber(json)) return value;
-  const mark = randomUUID();
-  const marked = markLargeIntegers(json, mark, isExact);
-  if (marked.length === json.length) return value;
-  return JSON.parse(marked, (_, item: unknown) =>
-    typeof item === "string" && item.startsWith(mark) ? BigInt(item.slice(mark.length)) : item,
-  );
-}
-
-function markLargeIntegers(json: string, mark: string, isExact: boolean): string {
-  let isInString = false;
-  return json.replace(ESCAPE_QUOTE_OR_NUMBER, (token) => {
-    if (token === '"') isInString = !isInString;
-    if (token === '"' || isInString) return token;
-    if (readsAsBigint(token, isExact)) return `"${mark}${token}"`;
-    if (Number.isFinite(Number(token))) return token;
-    throw new RangeError(`the number ${token.slice(0, 40)} is out of range; send it as a string`);
+  if (!mayHaveLargeNumber(json)) return JSON.parse(json);
+  return SOURCE_JSON.parse(json, (_, item, { source }) => {
+    if (typeof item !== "number") return item;
+    if (readsAsBigint(source, isExact)) return BigInt(source);
+    if (Number.isFinite(item)) return item;
+    throw new RangeError(`the number ${source.slice(0, 40)} is out of range; send it as a string`);
   });
 }

@@ -4,7 +4,7 @@
 
 import { randomUUID } from "node:crypto";
 import { count, duration, fenceWords, positiveMillis, text } from "./arguments.js";
-import { callersOfLock } from "./callers.js";
+import { currentCaller } from "./callers.js";
 import {
   ClosedError,
   DeadlockError,
@@ -146,14 +146,14 @@ export class LockTable {
   async acquire(claim: Claim): Promise<LockLease | undefined> {
     const until = now() + claim.wait;
     const deadline = until + (claim.timeout ?? this.#transport.timeout);
-    const callers = claim.purpose === "plain" ? callersOfLock() : [];
+    const caller = claim.purpose === "plain" ? currentCaller() : undefined;
     this.#transport.hold();
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);
       for (let wait = claim.wait; ; wait = until - now()) {
         const options = claim.purpose === "election" && claim.wait > 0 ? ["STANDBY"] : [];
         const lease = await this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
-        if (lease) for (const caller of callers) caller.noteLock(lease);
+        if (lease) caller?.noteLock(lease);
         if (lease || now() >= until) return lease;
       }
     } finally {

@@ -8,11 +8,10 @@ import { z } from "zod";
 import { environment, poll, start, startCluster } from "./nodes.mjs";
 import { examples, nodeTest, PACKAGE, server } from "./support.mjs";
 
-/** Node.js 20 has no `await using`, so the compiler replaces it, as it does for users. */
 function runExample(source, given) {
   const names = { App, app: new App(), defineTask, z, ...given };
   const wrapped = `async function example({ ${Object.keys(names)} }) {{\n${source}\n}}`;
-  const compiled = typescript.transpile(wrapped, { target: "es2022" });
+  const compiled = typescript.transpile(wrapped, { target: "esnext" });
   return new Function(`${compiled}; return example;`)()(names);
 }
 

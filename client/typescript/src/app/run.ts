@@ -2,7 +2,6 @@
 
 import { hostname } from "node:os";
 import { duration } from "../arguments.js";
-import { runsOfProcess } from "../callers.js";
 import type { Core } from "../core.js";
 import { ClosedError, hasCode, isTransient, lacksRoom, messageOf } from "../errors.js";
 import { after, now, onAbort, pause, unlessAborted } from "../io/time.js";
@@ -112,7 +111,6 @@ export class AppRun implements AppContext, Consumer {
       ),
       shardCheck: new ShardCheck(core.transport, settings.source.topic),
       entryCache,
-      calls: 0,
     }));
     for (const { setup, source } of handlers) if (setup) this.#noteSetUpFault(source.topic);
   }
@@ -122,12 +120,10 @@ export class AppRun implements AppContext, Consumer {
     if (signal?.aborted) void this.stop();
     const unlisten = signal && onAbort(signal, () => void this.stop());
     this.#core.workers.add(this);
-    runsOfProcess.add(this);
     slotsOfProcess.add(this.#slots);
     this.#slots.update();
     this.#ended = this.#work().finally(() => {
       this.#core.workers.delete(this);
-      runsOfProcess.delete(this);
       slotsOfProcess.delete(this.#slots);
       this.#presence?.close();
       unlisten?.();
@@ -176,10 +172,6 @@ export class AppRun implements AppContext, Consumer {
   }
 
   // For the deliveries
-
-  callers(): Holder[] {
-    return this.#slots.supplies.flatMap((supply) => supply.startedJobs()).map((lease) => lease.holder!);
-  }
 
   noteDeadline(lease: JobLease, deadline: number): void {
     this.#probes?.noteDeadline(lease, deadline);
@@ -240,7 +232,7 @@ export class AppRun implements AppContext, Consumer {
   async #untilGraceEnds(): Promise<void> {
     const slots = this.#slots;
     for (let earlier = 0; !slots.isDrained && now() < this.#graceEndsAt;) {
-      const jobs = this.callers();
+      const jobs = slots.supplies.flatMap((supply) => supply.startedJobs()).map((lease) => lease.holder!);
       const waiters = jobs.every((job) => job.waitsForLockUntil(this.#graceEndsAt)) ? jobs.length : 0;
       if (waiters > 0 && waiters === earlier) return;
       earlier = waiters;

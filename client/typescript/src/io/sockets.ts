@@ -99,7 +99,7 @@ class SocketWire implements Wire {
       socket.setNoDelay(true);
       this.#receiver?.wireOpened();
     });
-    socket.on("data", (data) => this.#receiver?.wireReceived(data));
+    socket.on("data", (data: Buffer) => this.#receiver?.wireReceived(data));
     socket.on("drain", () => {
       this.#writeParts();
       this.#receiver?.wireProgressed();

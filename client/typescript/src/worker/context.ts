@@ -51,6 +51,4 @@ export interface WorkerContext extends Core, Settings {
   readonly committer: Committer;
   readonly shardCheck: ShardCheck;
   readonly entryCache: EntryCache;
-  /** The number of jobs that this handler has got. */
-  calls: number;
 }

@@ -7,7 +7,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
-import { beginCaller, type ClientLock, endCaller } from "../callers.js";
+import { type CallerPlace, callerPlaces, type ClientLock } from "../callers.js";
 import { messageOf, UsageError } from "../errors.js";
 import { nextTurn, now, pause, TimerAlarm } from "../io/time.js";
 import { EVENT_RESULT_BYTES_MAX } from "../jobs/format.js";
@@ -61,7 +61,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   readonly job: Job;
   data: unknown;
   hasReturned = false;
-  isTracked: boolean | undefined;
+  readonly #place: CallerPlace = { caller: this };
   readonly #lease: JobLease;
   readonly #worker: WorkerContext;
   readonly #decision = new Decision();
@@ -117,7 +117,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
       if (rejection) await this.#showToHooks(rejection);
       if (this.#worker.timeLimit !== Infinity) this.#watchTimeLimit();
-      const value = await EMPTY_SCOPE.runInAsyncScope(beginCaller, undefined, this, this.#worker.calls++);
+      const value = await EMPTY_SCOPE.runInAsyncScope(() =>
+        callerPlaces.run(this.#place, () => this.callHandler()),
+      );
       if (this.#isGivenUp) return;
       this.#close();
       this.hasReturned = !this.#isSuspended;
@@ -163,12 +165,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#clientLocks = [...(this.#clientLocks ?? []).filter((other) => !other.isReleased), lock];
   }
 
-  checkOwnName(command: Word[], cluster: string): boolean {
-    const fault = !this.#decision.isClosed && ownName(this.#lease, command);
-    if (!fault || cluster !== this.#worker.transport.cluster) return false;
-    const error = this.decide(this.#mistake(fault));
-    if (this.isTracked) throw error;
-    return true;
+  checkOwnName(command: Word[], cluster: string): void {
+    const fault = ownName(this.#lease, command);
+    if (fault && cluster === this.#worker.transport.cluster) throw this.decide(this.#mistake(fault));
   }
 
   // For the job
@@ -378,11 +377,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       if (!lock.isReleased && !locks.includes(lock)) locks.push(lock);
   }
 
-  /** The call may come from other code unless the job is tracked. Its next delivery in this process is. */
   #mistake(fault: string): Outcome {
-    const error = libraryReject(fault);
-    if (this.isTracked) return classify(this.#lease, error);
-    return returned(this.#lease, new Suspended(fault), `will run again, to find out whether ${fault}`);
+    return classify(this.#lease, libraryReject(fault));
   }
 
   /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
@@ -433,7 +429,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   #close(): void {
     this.#decision.close();
-    endCaller(this);
+    this.#place.caller = undefined;
     this.#limitAlarm?.clear();
     if (this.#limitAlarm) this.#worker.app.noteDeadline(this.#lease, Infinity);
     this.#transaction?.seal();

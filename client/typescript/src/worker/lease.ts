@@ -4,7 +4,6 @@
 // is refused anyway.
 
 import type { AsyncResource } from "node:async_hooks";
-import type { Caller } from "../callers.js";
 import { JobLostError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import { now } from "../io/time.js";
@@ -18,7 +17,7 @@ export const REMOVED = "it was removed";
 const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
 
 /** The delivery whose handler has the job. */
-export interface Holder extends Caller {
+export interface Holder {
   onLoss(loss: string): void;
   /** Returns whether the handler goes on with the next delivery of its job, after an overdue lease. */
   takeNextDelivery(): boolean;
