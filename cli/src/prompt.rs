@@ -109,7 +109,7 @@ pub(crate) fn run(runtime: &Runtime, mut cluster: Cluster, screen: &Screen) -> R
         // The printer may wait for the editor.
         drop(editor);
         if let Err(error) = runtime.block_on(session.end()) {
-            screen.print_error(&error);
+            _ = screen.print_error(&error);
         }
         runtime.block_on(session.close());
         result.map(|()| ExitCode::SUCCESS)
@@ -146,7 +146,7 @@ fn read_lines(
                 let _ = editor.add_history_entry(line);
             }
             if let Err(error) = runtime.block_on(session.run_line(line.as_bytes())) {
-                screen.print_error(&error);
+                _ = screen.print_error(&error);
             }
             if session.ctrl_c.was_pressed() {
                 break;

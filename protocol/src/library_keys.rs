@@ -26,7 +26,7 @@ impl<'a> LibraryKey<'a> {
     pub fn parse(name: &'a [u8]) -> Option<Self> {
         let after_tag = memchr(b'}', name)? + 1;
         let digits = name.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
-        let before_id = Some(&name[..name.len() - digits]).filter(|_| digits > 0);
+        let before_id = (digits > 0).then(|| &name[..name.len() - digits]);
         if let Some(base) =
             before_id.and_then(|rest| OF_JOBS.iter().find_map(|kind| rest.strip_suffix(*kind)))
         {

@@ -332,7 +332,7 @@ fn take_short_array(buffer: &mut BytesMut) -> Option<Vec<Bytes>> {
 #[inline(always)]
 fn usual_length(mark: u8, buffer: &[u8]) -> Option<(&[u8], usize)> {
     let [first, digit @ b'0'..=b'9', rest @ ..] = buffer else { return None };
-    let (mut rest, mut value) = (Some(rest).filter(|_| *first == mark)?, usize::from(digit & 15));
+    let (mut rest, mut value) = ((*first == mark).then_some(rest)?, usize::from(digit & 15));
     for _ in 0..6 {
         match rest {
             [b'\r', b'\n', tail @ ..] => return Some((tail, value)),

@@ -217,7 +217,7 @@ impl Reader {
             let value = match (texts(&answer), answer) {
                 (Some(words), _) if words.is_empty() => None,
                 (Some(words), _) => Some(Value::Hash(
-                    words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+                    words.as_chunks().0.iter().map(|[field, value]| (field.clone(), value.clone())).collect(),
                 )),
                 (_, Answer::Text(value)) => Some(Value::String(value)),
                 (_, Answer::Nil) => None,

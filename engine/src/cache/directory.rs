@@ -303,7 +303,7 @@ impl Directory {
         if !open || self.recalling || full {
             return None;
         }
-        let mut copies: SmallVec<[Holder; 3]> =
+        let mut copies: SmallVec<Holder, 3> =
             self.copies(key).iter().filter(|copy| self.is_live(copy, now)).copied().collect();
         let old_copy = copies.iter().position(|copy| copy.node == node).map(|at| copies.swap_remove(at));
         for copy in &mut copies {

@@ -168,7 +168,7 @@ impl LeaderLease {
             if *replica == me { own.lease_end_us() } else { self.answers_of(*replica).lease_end_us }
         };
         let quorum_of = |replicas: &[Replica]| {
-            let mut ends: SmallVec<[u64; 7]> = replicas.iter().map(end_of).collect();
+            let mut ends: SmallVec<u64, 7> = replicas.iter().map(end_of).collect();
             ends.sort_unstable();
             // A majority of the replicas has promised `ends[at]` or more.
             ends.len().checked_sub(ends.len() / 2 + 1).map_or(0, |at| ends[at])

@@ -165,7 +165,7 @@ impl Resources {
 
     /// What a report does not say about eviction and histories is assumed to be as on this node.
     fn state_of(&self, report: &ResourceReport, age_us: u64, shards: &LocalShards) -> NodeState {
-        let valid = Some(report).filter(|_| age_us < REPORT_VALID_US);
+        let valid = (age_us < REPORT_VALID_US).then_some(report);
         let spare_bytes = match (*report.room, report.is_disk_full, *report.has_space_for_jobs) {
             (Some(room), ..) => room.disk_spare_bytes,
             (None, false, _) => i64::MAX,

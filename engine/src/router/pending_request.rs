@@ -106,7 +106,7 @@ pub(super) struct Part {
 }
 
 /// Most requests have one part, which then needs no allocation.
-pub(super) type Parts = SmallVec<[Part; 1]>;
+pub(super) type Parts = SmallVec<Part, 1>;
 
 impl Part {
     #[inline]

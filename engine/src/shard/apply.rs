@@ -141,7 +141,7 @@ impl Applier<'_> {
     /// Executes a command, and lets the leader release what it has held for it.
     fn apply_command(&mut self, ctx: &Ctx, logged: Logged, out: &mut Outcomes) {
         let (requester, is_proposer) = (logged.requester, self.is_proposer());
-        let mut keys = SmallVec::<[Bytes; 1]>::new();
+        let mut keys = SmallVec::<Bytes, 1>::new();
         if is_proposer {
             for key in logged.work.writes().iter() {
                 keys.push(key.clone());

@@ -25,5 +25,5 @@ pub fn reply_window_bytes(max_bytes: usize) -> usize {
 /// that begin together would each get the window of an empty node.
 pub(super) fn reduce_reply_windows(bytes: usize) {
     let reduce = |free_bytes: u64| Some(free_bytes.saturating_sub(bytes as u64));
-    let _ = FREE_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
+    let _ = FREE_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
 }

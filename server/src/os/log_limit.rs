@@ -75,7 +75,7 @@ impl OnceAMinute {
     pub(crate) fn is_due(&self) -> bool {
         let now = clock::mono();
         let postpone = |next| (now >= next).then_some(now + Self::INTERVAL_US);
-        self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
+        self.next_us.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
     }
 }
 

@@ -154,6 +154,7 @@ fn join_command(join: &Join) -> RequestKind {
 /// Proposes to add the node to the cluster. The engine gets the command through an internal
 /// connection, as if a client had sent it. Returns the node's life number: how often the node has
 /// started again without its earlier data.
+#[expect(clippy::result_large_err, reason = "a node joins rarely, and the error is its reply")]
 async fn admit(peers: &Peers, command: RequestKind) -> Result<u32, Welcome> {
     let conn = peers.output_queues.next_conn();
     let output_queue = Arc::<OutputQueue>::default();

@@ -110,7 +110,7 @@ impl SlowLog {
     /// Logs a very slow command without its arguments, unless another one was logged a moment ago.
     pub(crate) fn warn(&self, command: &SlowCommand<'_>, now_us: u64) {
         let postpone = |at_us| (now_us >= at_us).then_some(now_us + WARNING_INTERVAL_US);
-        if self.next_warning_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
+        if self.next_warning_at_us.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
             tracing::warn!(
                 "a slow command: {} from {} took {} ms; SLOWLOG GET on this node shows the slow commands with \
                  their arguments",

@@ -69,13 +69,13 @@ pub fn seconds(micros: u64) -> f64 {
 /// library is not used, because it may change with the version of Rust.
 #[must_use]
 pub fn hash_bytes(seed: u64, bytes: &[u8]) -> u64 {
-    let mut chunks = bytes.chunks_exact(8);
+    let (chunks, remainder) = bytes.as_chunks();
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    for chunk in &mut chunks {
-        let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
+    for chunk in chunks {
+        let word = u64::from_le_bytes(*chunk);
         hash = (hash ^ word).wrapping_mul(0x2127_599b_f432_5c37).rotate_left(29);
     }
-    for &byte in chunks.remainder() {
+    for &byte in remainder {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x2127_599b_f432_5c37).rotate_left(29);
     }
     hash ^ (hash >> 32)

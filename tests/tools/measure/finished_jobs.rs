@@ -147,7 +147,7 @@ fn name(job: usize) -> String {
 }
 
 fn field(map: &Value, name: &str) -> String {
-    let pair = map.elements().chunks_exact(2).find(|pair| pair[0].text() == name);
+    let pair = map.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == name);
     pair.unwrap_or_else(|| panic!("no {name} in {map}"))[1].text()
 }
 

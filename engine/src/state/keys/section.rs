@@ -67,10 +67,10 @@ impl Section {
     #[inline]
     pub(super) fn find(&self, name: &[u8]) -> Option<(&Row, &Touched)> {
         // An empty section costs no hashing.
-        Some(self.rows.map())
-            .filter(|_| !self.rows.is_empty())?
-            .find(name)
-            .map(|(row, stored)| (row, &stored.value))
+        if self.rows.is_empty() {
+            return None;
+        }
+        self.rows.map().find(name).map(|(row, stored)| (row, &stored.value))
     }
 
     /// The rows whose hash is at least `hash`, in order.

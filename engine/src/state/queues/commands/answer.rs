@@ -26,7 +26,7 @@ use crate::state::queues::types::{
 use crate::state::queues::views::replies::jobs::Returned;
 
 /// The shard times at which the deliveries of an ACK began.
-type StartTimes = SmallVec<[u64; 16]>;
+type StartTimes = SmallVec<u64, 16>;
 
 impl Queues {
     /// Applies ACK: settles messages that were processed.

@@ -21,7 +21,6 @@ pub(crate) struct Event<'a> {
 }
 
 impl Event<'_> {
-    #[expect(clippy::print_stdout, reason = "the runner reads the events there")]
     pub(crate) fn report(&self) {
         println!("{}", serde_json::to_string(self).expect("an event is JSON"));
     }

@@ -103,5 +103,5 @@ pub(super) fn error_of(reply: &Value) -> Option<&str> {
 
 /// Returns a field of a map.
 pub(super) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
-    map.elements().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
+    map.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == name).map(|pair| &pair[1])
 }
