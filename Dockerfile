@@ -6,7 +6,7 @@
 # Other base images: docker compose build --build-arg RUNTIME_IMAGE=docker.io/library/debian:trixie-slim
 
 # The version of Rust with which the workflows test Quorate. Podman and Buildah need the full name of an image.
-ARG RUST_IMAGE=docker.io/library/rust:1.95.0-slim-trixie
+ARG RUST_IMAGE=docker.io/library/rust:1.100.1-slim-trixie
 # The server needs libstdc++, which both of these images have.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 

@@ -12,7 +12,7 @@ concurrency:
   group: gate-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 env:
-  RUST_VERSION: 1.95.0
+  RUST_VERSION: 1.100.1
   CACHE: /opt/gate
 jobs:
   gate:
@@ -33,10 +33,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUST_VERSION" --profile default && rustup default "$RUST_VERSION"

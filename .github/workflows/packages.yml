@@ -16,13 +16,13 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install 1.95.0 --profile default && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile default && rustup default 1.100.1
       - run: deploy/packages/build
       - run: sudo apt-get update && sudo apt-get install --yes netcat-openbsd qemu-user-static redis-tools
       - run: npm ci --ignore-scripts --prefix client/typescript

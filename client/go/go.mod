@@ -1,3 +1,3 @@
 module github.com/quorate/quorate/client/go
 
-go 1.23
+go 1.27

@@ -4,7 +4,7 @@
 #
 # Run it with `docker run --init --stop-timeout 30`. Without --init, Python is process 1, and ignores a SIGTERM that comes
 # during its imports.
-FROM docker.io/library/python:3.13-slim
+FROM docker.io/library/python:3.15-slim
 WORKDIR /opt/shop
 COPY examples/shop/requirements.txt ./
 COPY client/python /tmp/quorate

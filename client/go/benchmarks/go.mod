@@ -1,6 +1,6 @@
 module github.com/quorate/quorate/client/go/benchmarks
 
-go 1.26.0
+go 1.27
 
 require (
 	github.com/hibiken/asynq v0.26.0

@@ -19,7 +19,7 @@ from nodes import Cluster, free_port, poll  # noqa: E402
 @contextlib.contextmanager
 def running(
     command: list[str], stdout: int = subprocess.DEVNULL, **environment: str
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """Runs a program, and kills it in the end together with its children."""
     with subprocess.Popen(
         command, cwd=HERE, env=os.environ | environment, stdout=stdout, start_new_session=True

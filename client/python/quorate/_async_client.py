@@ -7,7 +7,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, AnyStr, Literal
+from typing import Any, AnyStr, Literal, Unpack
 
 from ._app.workers import AsyncWorker
 from ._arguments import (
@@ -84,9 +84,6 @@ from ._worker.job import Job
 from ._worker.mistakes import current_job
 from ._worker.settings import GRACE, Binding, Handler
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
 _LAST_READ_TIMEOUT = 2.0
 
 
@@ -118,7 +115,7 @@ class AsyncClient:
     def __repr__(self) -> str:
         return f"<client of {self._core!r}>"
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> AsyncClient:
         try:
             await self.connect()
         except BaseException:
@@ -142,7 +139,7 @@ class AsyncClient:
         """
         await self._core.close()
 
-    def with_timeout(self, timeout: Duration) -> "AsyncClient":
+    def with_timeout(self, timeout: Duration) -> AsyncClient:
         """Returns a client with another time limit. It shares the connection, also for `close`."""
         view = copy.copy(self)
         view._timeout = positive_seconds("timeout", timeout)
@@ -234,7 +231,7 @@ class AsyncClient:
         fill.undo = lambda reply: self._pass_turn(key) if reply[2] else None
         try:
             value: bytes | None = (await self._send(fill))[0]
-        except (UnavailableError, InDoubtError):
+        except UnavailableError, InDoubtError:
             # Callers that have left still use up their turns, so nobody may be computing.
             value = await self.with_timeout(min(self._timeout, _LAST_READ_TIMEOUT)).get(key)
         if value is not None:
@@ -456,7 +453,7 @@ class AsyncClient:
         return AsyncTaskClient(self, task)
 
     async def publish(
-        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: "Unpack[PublishOptions]"
+        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: Unpack[PublishOptions]
     ) -> int:
         """Publishes a message, and returns its id when a majority has stored it.
 
@@ -482,7 +479,7 @@ class AsyncClient:
         return int(await self._send(routing.request_for(words)))
 
     async def publish_full(
-        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: "Unpack[PublishOptions]"
+        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: Unpack[PublishOptions]
     ) -> Published:
         """Like `publish`, but also tells whether the message was a duplicate."""
         is_full = _may_be_duplicate(options)
@@ -496,7 +493,7 @@ class AsyncClient:
         *,
         result_ttl: Duration = 3600,
         fence: Fence | None = None,
-        **options: "Unpack[PublishOptions]",
+        **options: Unpack[PublishOptions],
     ) -> AsyncJobHandle:
         """Publishes a job whose result is kept, with the options of `publish`. Returns its handle.
 

@@ -7,7 +7,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ._app.workers import AsyncTaskWorker, AsyncWorker
 from ._arguments import Duration, Name, Value
@@ -19,12 +19,9 @@ from ._locks import AsyncLock
 from ._tasks.client import AsyncTaskClient
 from ._tasks.handle import AsyncTaskHandle
 from ._tasks.job import TaskJob
-from ._tasks.task import Body, Inbox, JobOptions, OptionalInbox, Result, Task
+from ._tasks.task import Body, Inbox, JobOptions, Result, Task
 from ._worker.job import Job
 from ._worker.settings import GRACE, Binding, Handler
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -79,7 +76,7 @@ class _WatchedExit:
     def __init__(self, method: Any) -> None:
         self._method = method
 
-    def __get__(self, lock: "Lock | None", kind: object = None) -> Any:
+    def __get__(self, lock: Lock | None, kind: object = None) -> Any:
         if lock is None:
             return self._method
         bound = functools.partial(self._method, lock)
@@ -98,7 +95,7 @@ class Lock:
     a time, so each thread creates its own.
     """
 
-    _exit: "weakref.ref[Any] | None" = None
+    _exit: weakref.ref[Any] | None = None
 
     def __init__(self, inner: AsyncLock) -> None:
         self._inner = inner
@@ -106,7 +103,7 @@ class Lock:
     def __repr__(self) -> str:
         return repr(self._inner)
 
-    def __enter__(self) -> "Lock":
+    def __enter__(self) -> Lock:
         self._inner._drop_if_orphaned()
         was_in_use = self._inner._is_in_use
         try:
@@ -233,7 +230,7 @@ def _for_blocking_handlers(
     return lambda handler: Worker(decorate(handler))
 
 
-class TaskHandle(OptionalInbox, JobHandle, Generic[Result, Inbox]):
+class TaskHandle(JobHandle, Generic[Result, Inbox]):
     """A job as its caller sees it, from `submit`, `job` or `find_job` of a `TaskClient`."""
 
     _inner: AsyncTaskHandle[Result, Inbox]
@@ -279,14 +276,14 @@ class TaskWorker(Generic[Body, Result]):
     stop = _adapted(AsyncTaskWorker.stop, _same)
 
 
-class TaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
+class TaskClient(Generic[Body, Result, Inbox]):
     """Submits, finds and runs the jobs of one task. `Client.task` creates it."""
 
-    def __init__(self, client: "Client", inner: AsyncTaskClient[Body, Result, Inbox]) -> None:
+    def __init__(self, client: Client, inner: AsyncTaskClient[Body, Result, Inbox]) -> None:
         self._client = client
         self._inner = inner
 
-    def submit(self, body: Body, **options: "Unpack[JobOptions]") -> TaskHandle[Result, Inbox]:
+    def submit(self, body: Body, **options: Unpack[JobOptions]) -> TaskHandle[Result, Inbox]:
         """Submits a job, and returns its handle. See `AsyncTaskClient.submit` for the options."""
         return TaskHandle(run(self._inner.submit(body, **options)))
 
@@ -347,14 +344,14 @@ class Client:
     def __repr__(self) -> str:
         return repr(self._inner)
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         run(self._inner.__aenter__())
         return self
 
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def with_timeout(self, timeout: Duration) -> "Client":
+    def with_timeout(self, timeout: Duration) -> Client:
         """Returns a client with another time limit. It shares the connection, also for `close`."""
         view = copy.copy(self)
         view._inner = self._inner.with_timeout(timeout)

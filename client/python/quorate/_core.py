@@ -25,9 +25,9 @@ _DEFAULT_URL = "quorate://127.0.0.1"
 _CLOSE_WITHIN = 3.0
 _EXIT_WITHIN = 1.0
 
-_cores: "weakref.WeakSet[Core]" = weakref.WeakSet()
+_cores: weakref.WeakSet[Core] = weakref.WeakSet()
 # By process id, because a mutex of the parent may be held for ever.
-_fork_mutexes: "dict[int, threading.RLock]" = {}
+_fork_mutexes: dict[int, threading.RLock] = {}
 
 
 class Core:

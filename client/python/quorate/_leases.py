@@ -38,7 +38,7 @@ class Lease:
     waits: tuple[Request, ...] = ()
     """The requests for locks that end with it."""
 
-    def __init__(self, keeper: "LeaseKeeper", renewal: list[bytes], ttl: float, begun_at: float) -> None:
+    def __init__(self, keeper: LeaseKeeper, renewal: list[bytes], ttl: float, begun_at: float) -> None:
         self.keeper = keeper
         self.renewal = renewal
         self.ttl = ttl
@@ -74,7 +74,7 @@ class LockLease(Lease):
     """It was lost, and its owner has asked again. UNLOCK could end that later hold."""
     on_lost: Callable[[], None] | None = None
 
-    def __init__(self, keeper: "LeaseKeeper", name: bytes, owner: bytes, token: int, ttl_ms: bytes) -> None:
+    def __init__(self, keeper: LeaseKeeper, name: bytes, owner: bytes, token: int, ttl_ms: bytes) -> None:
         self.name = name
         self.owner = owner
         self.token = token
@@ -98,7 +98,7 @@ class Claim(NamedTuple):
 class Rejoining(Lease):
     """Keeps a member whose lock was lost. Its renewal is the LOCK, and it never gives up."""
 
-    def __init__(self, keeper: "LeaseKeeper", claim: Claim, ttl: float) -> None:
+    def __init__(self, keeper: LeaseKeeper, claim: Claim, ttl: float) -> None:
         super().__init__(keeper, claim.words, ttl, clock() - ttl / 4)
         self.claim = claim
 

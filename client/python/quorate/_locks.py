@@ -163,7 +163,7 @@ class AsyncLock:
             with runtime.mutex:
                 lease.watchers.remove(event)
 
-    async def __aenter__(self) -> "AsyncLock":
+    async def __aenter__(self) -> AsyncLock:
         if not await self.acquire():
             raise LockTimeoutError(f"the lock {self._name!r} was not free within {self._wait:g} s")
         return self

@@ -14,7 +14,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, TypeAlias
 from zoneinfo import ZoneInfo
 
@@ -48,7 +48,7 @@ _ERROR_PAUSE = 1.0
 _BODY_BYTES_MAX = 8 << 20
 _TOPIC_BYTES_MAX = 1020
 # A day before the end of `datetime`, so that each time zone can show it.
-_LATEST_MS = int(datetime(9999, 12, 31, tzinfo=timezone.utc).timestamp()) * 1000
+_LATEST_MS = int(datetime(9999, 12, 31, tzinfo=UTC).timestamp()) * 1000
 _NICKNAMES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -76,7 +76,7 @@ def make_rule(every: Duration | None, cron: str | None, zone: str) -> Rule:
     if len(fields) != 5:
         raise UsageError(f"the cron expression {cron!r} needs five fields; for seconds, use every")
     rule = {"cron": _portable(fields), "timezone": zone}
-    next_time(rule, round(datetime.now(timezone.utc).timestamp() * 1000))
+    next_time(rule, round(datetime.now(UTC).timestamp() * 1000))
     return rule
 
 
@@ -106,19 +106,19 @@ def next_time(rule: Rule, after_ms: int) -> int:
     if "cron" not in rule:
         raise UsageError(f"another worker has set the rule {rule}, which needs a newer client")
     try:
-        from cronsim import CronSimError
+        from cronsim import CronSim, CronSimError
     except ImportError:
         raise UsageError("a cron expression needs the package cronsim: pip install cronsim") from None
     try:
-        zone = timezone.utc if rule["timezone"] == "UTC" else ZoneInfo(rule["timezone"])
-    except (KeyError, ValueError, OSError):
+        zone = UTC if rule["timezone"] == "UTC" else ZoneInfo(rule["timezone"])
+    except KeyError, ValueError, OSError:
         advice = "use a name such as 'Europe/Berlin', and install tzdata if the system has no time zones"
         raise UsageError(f"the time zone {rule['timezone']!r} is unknown; {advice}") from None
     try:
         after = datetime.fromtimestamp(after_ms // 1000, zone)
         is_fixed = not any(field.startswith("*") for field in rule["cron"].split()[:2])
         # During the second pass of a repeated hour, the first result may lie in the first pass.
-        for time in _times(rule["cron"], after) if is_fixed else _times_on_the_clock(rule["cron"], after):
+        for time in CronSim(rule["cron"], after) if is_fixed else _times_on_the_clock(rule["cron"], after):
             if (time_ms := round(time.timestamp() * 1000)) > after_ms:
                 return time_ms
     except CronSimError as error:
@@ -145,31 +145,16 @@ def _has_zone(rule: Rule) -> bool:
     return bool(rule.get("timezone", "UTC") != "UTC")
 
 
-def _times(cron: str, after: datetime) -> Iterator[datetime]:
-    """Avoids two faults of cronsim 2.7, which is the last version for Python 3.10."""
-    from cronsim import CronSim, CronSimError
-
-    # It takes `1-1/2` for `1/2`.
-    cron = re.sub(r"(?i)\b(\w+)-\1/\d+", r"\1", cron)
-    try:
-        return CronSim(cron, after)
-    except CronSimError:
-        # It refuses a day that no month has, although the weekday alone would match.
-        if len(fields := cron.split()) != 5 or fields[2].startswith("*") or fields[4].startswith("*"):
-            raise
-        minute, hour, day, month, weekday = fields
-        CronSim(f"{minute} {hour} {day} * {weekday}", after)  # Raises if the day is wrong in any month.
-        return CronSim(f"{minute} {hour} * {month} {weekday}", after)
-
-
 def _times_on_the_clock(cron: str, after: datetime) -> Iterator[datetime]:
     """Yields each moment at which the local clock matches, from `after` or a little earlier.
 
     cronsim gets no zone, because it errs where a clock skips midnight or moves by half an hour.
     """
+    from cronsim import CronSim
+
     until_second_pass = timedelta(seconds=after.replace(fold=1).timestamp() - after.timestamp())
     repeated: list[datetime] = []
-    for local in _times(cron, after.replace(tzinfo=None) - until_second_pass):
+    for local in CronSim(cron, after.replace(tzinfo=None) - until_second_pass):
         first, second = (local.replace(tzinfo=after.tzinfo, fold=fold) for fold in (0, 1))
         while repeated and repeated[0].timestamp() < first.timestamp():
             yield repeated.pop(0)
@@ -206,7 +191,7 @@ async def list_schedules(send: Callable[[list[bytes]], Awaitable[Any]], topic: b
 
 def _stored_schedule(name: bytes, value: bytes) -> Schedule:
     rule, due_ms = _parse(value)
-    rule, due = rule or {}, datetime.fromtimestamp(min(due_ms, _LATEST_MS) / 1000, timezone.utc)
+    rule, due = rule or {}, datetime.fromtimestamp(min(due_ms, _LATEST_MS) / 1000, UTC)
     every = rule["every"] / 1000 if "every" in rule else None
     return Schedule(name.decode(errors="replace"), due, every, rule.get("cron"), rule.get("timezone", "UTC"))
 
@@ -302,7 +287,7 @@ class Ticker:
             await self._install(transaction, due_ms, now_ms, now_ms)
             return tick
         # A clock that was ahead has set this time. Two clocks must say so, or jobs could repeat.
-        latest_ms = max(now_ms, round(datetime.now(timezone.utc).timestamp() * 1000))
+        latest_ms = max(now_ms, round(datetime.now(UTC).timestamp() * 1000))
         if due_ms > _latest_next_time(rule, latest_ms):
             await self._store(transaction, rule, next_time(rule, latest_ms))
             return tick
@@ -320,7 +305,7 @@ class Ticker:
             await self._send(ack_words([tick]))
             return None
         body = self._schedule.body
-        due = datetime.fromtimestamp(due_ms / 1000, timezone.utc).isoformat(timespec="milliseconds")
+        due = datetime.fromtimestamp(due_ms / 1000, UTC).isoformat(timespec="milliseconds")
         if self._schedule.is_json:
             due = json.dumps(due)
         unique = None if self._schedule.overlap else b"schedule:" + self._schedule.name
@@ -384,5 +369,5 @@ def _parse(value: bytes | None) -> tuple[Rule | None, int]:
         if rule.get("every", 1) < 1 or ("cron" in rule and not rule["cron"] + rule["timezone"]):
             raise ValueError
         return rule, int(state["next"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         raise UsageError("the key of the schedule holds something other than a schedule; delete it") from None

@@ -4,7 +4,7 @@ import contextlib
 import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, AnyStr, TypedDict
+from typing import Any, AnyStr, TypedDict, Unpack
 
 from ._arguments import (
     Duration,
@@ -27,9 +27,6 @@ from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in
 from ._tasks.task import Body, Inbox, JobOptions, Retention, Task, check_task
 from ._values import Change, Use, ValuePolicy, find_change
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 HANDLER_HAS_ENDED = "the handler of this job has ended; let it wait for its tasks and threads"
 
@@ -75,7 +72,7 @@ class Transaction:
         """Returns the number of commands."""
         return len(self._commands)
 
-    def watch(self, key: Name, version: int) -> "Transaction":
+    def watch(self, key: Name, version: int) -> Transaction:
         """Commits only if the key has the version from `get_versioned` or `get_hash_versioned`.
 
         This is no command, so it has no reply.
@@ -84,7 +81,7 @@ class Transaction:
         self._watched += (word(key), word(version))
         return self
 
-    def fence(self, lock: Fence) -> "Transaction":
+    def fence(self, lock: Fence) -> Transaction:
         """Commits only while the lock is held."""
         return self.call("FENCE", lock.name, lock.token)
 
@@ -98,7 +95,7 @@ class Transaction:
         if_absent: bool = False,
         if_version: int | None = None,
         if_value: Value | None = None,
-    ) -> "Transaction":
+    ) -> Transaction:
         """Writes a key, as the client's `set` does.
 
         If its condition does not hold, its reply is None, and the other commands take effect. To
@@ -106,19 +103,19 @@ class Transaction:
         """
         return self.call("SET", *set_words(key, value, ttl, keep_ttl, if_absent, if_version, if_value)[1:])
 
-    def expire(self, key: Name, ttl: Duration) -> "Transaction":
+    def expire(self, key: Name, ttl: Duration) -> Transaction:
         """Lets a key expire after `ttl`."""
         return self.call("PEXPIRE", key, millis("ttl", ttl))
 
-    def delete(self, key: Name, *keys: Name) -> "Transaction":
+    def delete(self, key: Name, *keys: Name) -> Transaction:
         """Deletes keys."""
         return self.call("DEL", key, *keys)
 
-    def increment(self, key: Name, by: int = 1) -> "Transaction":
+    def increment(self, key: Name, by: int = 1) -> Transaction:
         """Adds to the number in a key. The command fails if that is no integer."""
         return self.call("INCRBY", key, by)
 
-    def set_fields(self, key: Name, fields: Mapping[AnyStr, Value]) -> "Transaction":
+    def set_fields(self, key: Name, fields: Mapping[AnyStr, Value]) -> Transaction:
         """Writes fields of a hash. Without fields, it adds no command.
 
         After `delete` of the key, this replaces the hash.
@@ -126,11 +123,11 @@ class Transaction:
         words = pair_words("fields", fields)
         return self.call("HSET", key, *words) if words else self
 
-    def delete_fields(self, key: Name, *fields: Name) -> "Transaction":
+    def delete_fields(self, key: Name, *fields: Name) -> Transaction:
         """Deletes fields of a hash. Without fields, it adds no command."""
         return self.call("HDEL", key, *fields) if fields else self
 
-    def increment_field(self, key: Name, field: Name, by: int = 1) -> "Transaction":
+    def increment_field(self, key: Name, field: Name, by: int = 1) -> Transaction:
         """Adds to the number in a field. The command fails if that is no integer."""
         return self.call("HINCRBY", key, field, by)
 
@@ -150,7 +147,7 @@ class Transaction:
         delay: Duration | None = None,
         at: datetime | None = None,
         ttl: Duration | None = None,
-    ) -> "Transaction":
+    ) -> Transaction:
         """Publishes a message, with the options of the client's `publish`."""
         if at is not None and at.utcoffset() is None:
             raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
@@ -166,9 +163,7 @@ class Transaction:
             self._check_value("body", body)
         return self.call("PUB", topic, stored, *options)
 
-    def submit(
-        self, task: Task[Body, Any, Any], body: Body, **options: "Unpack[JobOptions]"
-    ) -> "Transaction":
+    def submit(self, task: Task[Body, Any, Any], body: Body, **options: Unpack[JobOptions]) -> Transaction:
         """Submits a job of a task. The reply is the job's id."""
         check_task(task)
         self.publish(
@@ -181,7 +176,7 @@ class Transaction:
 
     def send(
         self, task: Task[Any, Any, Inbox], job_id: int | str, message: Inbox, *, id: str | None = None
-    ) -> "Transaction":
+    ) -> Transaction:
         """Appends a message to the inbox of a job.
 
         The reply is 1, 0 if the job has had a message with this `id`, or None if the job is gone.
@@ -199,28 +194,28 @@ class Transaction:
         forget_id: bool = False,
         children: bool = False,
         dead_children: bool = False,
-    ) -> "Transaction":
+    ) -> Transaction:
         """Removes jobs, as the client's `remove_jobs` does. Without ids, it adds no command."""
         flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return self.call("QREMOVE", topic, *map(job_id, ids), *flags) if ids else self
 
-    def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> "Transaction":
+    def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> Transaction:
         """Retries jobs, as the client's `retry_jobs` does. Without ids, it adds no command."""
         return self.call("QRETRY", topic, *map(job_id, ids), *job_flags(children=children)) if ids else self
 
-    def signal(self, topic: Name, id: int | str, name: Name, value: object = None) -> "Transaction":
+    def signal(self, topic: Name, id: int | str, name: Name, value: object = None) -> Transaction:
         """Signals a job. The reply is 1, 0 if it is too late, or None if the job is gone."""
         stored = encode_value(value)
         self._check_value("signal", value)
         return self.call("QSIGNAL", topic, job_id(id), name, stored)
 
-    def ack(self, message: Message) -> "Transaction":
+    def ack(self, message: Message) -> Transaction:
         """Acknowledges a message, and commits only if this delivery is still current."""
         self._check_open()
         self._commands.append(ack_words([message]))
         return self
 
-    def call(self, command: str, *arguments: Value) -> "Transaction":
+    def call(self, command: str, *arguments: Value) -> Transaction:
         """Adds any command that a transaction may contain."""
         self._check_open()
         self._commands.append([word(command), *map(word, arguments)])

@@ -53,7 +53,7 @@ class Node:
             self.close()
             raise
 
-    def __enter__(self) -> "Node":
+    def __enter__(self) -> Node:
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -91,7 +91,7 @@ class Node:
             return _wait_for_start(program, guard, log)
 
 
-def _wait_for_start(program: str, guard: "subprocess.Popen[bytes]", log: TextIO) -> str:
+def _wait_for_start(program: str, guard: subprocess.Popen[bytes], log: TextIO) -> str:
     text, until = "", time.monotonic() + _START_WITHIN
     while not (started := _STARTED.search(text := text + log.read())):
         if guard.poll() is not None or time.monotonic() > until:

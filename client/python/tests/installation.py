@@ -35,7 +35,7 @@ class InstallationTest(unittest.TestCase):
         self.addCleanup(directory.cleanup)
         self.directory = Path(directory.name)
 
-    def start(self, *command: object) -> "subprocess.Popen[bytes]":
+    def start(self, *command: object) -> subprocess.Popen[bytes]:
         process = subprocess.Popen(
             list(map(str, command)), cwd=self.directory, env=clean_environment(), stdout=subprocess.DEVNULL
         )
@@ -74,7 +74,7 @@ class InstallationTest(unittest.TestCase):
         for runs, python in enumerate(pythons, 1):
             program = self.start(python, "-I", "-Werror", "-c", example)
 
-            def has_ended(runs: int = runs, program: "subprocess.Popen[bytes]" = program) -> bool:
+            def has_ended(runs: int = runs, program: subprocess.Popen[bytes] = program) -> bool:
                 emails = fields(node.call("QINFO", "{images}emails") or ["messages", 0])["messages"]
                 return emails == runs or program.poll() is not None
 

@@ -85,13 +85,13 @@ class NodeTest(unittest.TestCase):
         info = self.cluster.call("QINFO", topic)
         return int(fields(info)["messages"]) if info else 0
 
-    def start_worker(self, worker: quorate.Worker) -> "Future[None]":
+    def start_worker(self, worker: quorate.Worker) -> Future[None]:
         running = in_thread(worker.run)
         self.addCleanup(running.exception, PATIENCE)
         self.addCleanup(worker.stop)
         return running
 
-    def start_program(self, source: str) -> "subprocess.Popen[str]":
+    def start_program(self, source: str) -> subprocess.Popen[str]:
         """Runs Python code that has the client `q` and the test's `name`."""
         # A shell ignores SIGINT for the programs that it starts in the background.
         prelude = "import os, signal, sys, time, quorate; q = quorate.connect(); name = sys.argv[1]\n"
@@ -109,6 +109,6 @@ class NodeTest(unittest.TestCase):
         return process
 
 
-def next_line(process: "subprocess.Popen[str]") -> str:
+def next_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout
     return str(in_thread(process.stdout.readline).result(PATIENCE)).strip()

@@ -28,7 +28,7 @@ class ParityTest(unittest.TestCase):
             self.assertTrue(all(docs[0].values()))
 
 
-async def cancel(task: "asyncio.Task[Any]") -> None:
+async def cancel(task: asyncio.Task[Any]) -> None:
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task

@@ -85,7 +85,7 @@ class ChannelTest(unittest.TestCase):
         self.accept()
         self.answer("SESSION OPEN 0", [64, 1])
 
-    def dial(self, address: Address, turn: int, receiver: Receiver) -> "ChannelTest | Probe":
+    def dial(self, address: Address, turn: int, receiver: Receiver) -> ChannelTest | Probe:
         if self.is_connected:
             self.probes.append(Probe(address.host, receiver))
             return self.probes[-1]

@@ -4,17 +4,13 @@ import asyncio
 import builtins
 import contextlib
 import re
-import sys
 import threading
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import quorate
 from nodes import PATIENCE, poll
 
 from .support import NodeTest, in_thread, next_line
-
-needs_task_groups = unittest.skipIf(sys.version_info < (3, 11), "it needs task groups")
 
 
 async def first_of(*calls):
@@ -196,7 +192,6 @@ class CancellationTest(EndingTest):
         self.assertEqual((undone, len(logs.output)), ([2], 1))
         self.assertRegex(logs.output[0], "the step 'hotel' of .* has failed permanently")
 
-    @needs_task_groups
     def test_the_error_that_has_cancelled_a_step_decides(self) -> None:
         errors = {b"reject": quorate.Reject("no such customer"), b"fail": KeyError("price")}
 
@@ -214,7 +209,6 @@ class CancellationTest(EndingTest):
         self.assert_dead([rejected], "^no such customer$")
         self.assertRegex(failed.info().reason, "^KeyError: 'price'\n")
 
-    @needs_task_groups
     def test_the_first_error_of_a_mixed_group_decides_with_a_warning(self) -> None:
         no, busy = quorate.Reject("no"), OSError("busy")
         groups = [[no, busy], [busy, no], [no, no], [busy, KeyError()]]

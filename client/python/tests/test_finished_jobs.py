@@ -1,6 +1,6 @@
 """Results and times in the history, and the removal of dead children."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import quorate
 from nodes import PATIENCE, poll
@@ -43,7 +43,7 @@ class FinishedJobTest(NodeTest):
         self.assertTrue(published_at <= event.entries[0].at <= end)
         self.assertEqual([it.ended_at for it in self.q.history(self.name, since=end, until=later)], [end])
         self.assertEqual(list(self.q.history(self.name, until=end)) + handle.history(since=later), [])
-        self.assertEqual(len(handle.history(since=datetime(1900, 1, 1, tzinfo=timezone.utc))), 1)
+        self.assertEqual(len(handle.history(since=datetime(1900, 1, 1, tzinfo=UTC))), 1)
         self.assertRaisesRegex(
             quorate.UsageError, "since needs a time zone", handle.history, since=datetime.now()
         )

@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import socket
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import quorate
@@ -95,7 +95,7 @@ class HistoryTest(JobTest):
             job.step("charge", lambda: "paid")
             return job.spawn("price", self.name, "child").result()
 
-        workers, begun_at = [], datetime.now(timezone.utc)
+        workers, begun_at = [], datetime.now(UTC)
         handle = self.q.submit(self.name, "tea", name="o:1", tenant="acme", key="k", result_ttl=0.001)
         self.start_worker(worker)
         poll("the end", lambda: not handle.info() and not self.q.call("QFIND", self.name, "o:1"))

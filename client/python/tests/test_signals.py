@@ -1,11 +1,10 @@
-"""A signal handler may raise at any moment. The gate also runs this with Python 3.13 and 3.14."""
+"""A signal handler may raise at any moment."""
 
 import asyncio
 import dis
 import os
 import signal
 import subprocess
-import sys
 import unittest
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Iterator
@@ -107,7 +106,7 @@ with q.lock(name) as lock:
 
 
 class SecondSignalTest(NodeTest):
-    def stopping(self, first: signal.Signals, prelude: str = "") -> "subprocess.Popen[str]":
+    def stopping(self, first: signal.Signals, prelude: str = "") -> subprocess.Popen[str]:
         """Returns a program whose app has got one signal, and whose job ends at a line of input."""
         self.q.publish(self.name, 1)
         program = self.start_program(f"""{prelude}
@@ -131,11 +130,11 @@ os.read(0, 1)
         self.assertEqual(next_line(program), "stopping")
         return program
 
-    def end_job(self, program: "subprocess.Popen[str]") -> None:
+    def end_job(self, program: subprocess.Popen[str]) -> None:
         os.write(program.stdin.fileno(), b"\n")
         self.assertEqual((next_line(program), self.stored_messages(self.name)), ("stopped", 0))
 
-    def terminate_until_end(self, program: "subprocess.Popen[str]") -> int:
+    def terminate_until_end(self, program: subprocess.Popen[str]) -> int:
         return poll("the end", lambda: program.terminate() or program.poll())
 
     def test_the_copy_of_a_launcher_is_the_same_stop_also_after_the_run(self) -> None:
@@ -187,11 +186,9 @@ def unguarded_loops(code: CodeType) -> Iterator[str]:
             yield from unguarded_loops(inner)
 
 
-if sys.version_info >= (3, 13):
-
-    class BytecodeTest(unittest.TestCase):
-        def test_no_loop_lets_an_exception_skip_its_clean_up(self) -> None:
-            files = Path(quorate.__file__).parent.rglob("*.py")
-            modules = [compile(file.read_bytes(), file, "exec") for file in files]
-            places = [place for module in modules for place in unguarded_loops(module)]
-            self.assertFalse(places, "move each of these loops into a function of its own")
+class BytecodeTest(unittest.TestCase):
+    def test_no_loop_lets_an_exception_skip_its_clean_up(self) -> None:
+        files = Path(quorate.__file__).parent.rglob("*.py")
+        modules = [compile(file.read_bytes(), file, "exec") for file in files]
+        places = [place for module in modules for place in unguarded_loops(module)]
+        self.assertFalse(places, "move each of these loops into a function of its own")

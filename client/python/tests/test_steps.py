@@ -2,9 +2,7 @@
 
 import asyncio
 import math
-import sys
 import threading
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest import mock
@@ -240,7 +238,6 @@ class StepTest(NodeTest):
         handle = self.run_async(handler)
         self.assertIn("await each call", poll("the failure", lambda: handle.info().reason))
 
-    @unittest.skipIf(sys.version_info < (3, 11), "it needs task groups")
     def test_a_wait_in_a_task_group_does_not_end_the_worker(self) -> None:
         async def handler(job: quorate.Job) -> None:
             async with asyncio.TaskGroup() as group:

@@ -49,7 +49,7 @@ class TaskTypeTest(TaskTest):
         orders = self.declare("orders", Order, tuple[Decimal, Item], message=Item | Literal["cancel"])
         prices = self.declare("prices", Item, Decimal)
 
-        async def first(order: "Unknown") -> "Item":  # noqa: F821
+        async def first(order: Unknown) -> Item:  # noqa: F821
             return order.items[0]
 
         async def main():

@@ -71,7 +71,7 @@ def same(first, second):
     if isinstance(first, dict):
         return same(list(first), list(second)) and same(list(first.values()), list(second.values()))
     if isinstance(first, list):
-        return len(first) == len(second) and all(map(same, first, second))
+        return len(first) == len(second) and all(map(same, first, second, strict=True))
     return first == second and repr(first) == repr(second)
 
 

@@ -4,7 +4,7 @@ import queue
 import signal
 import threading
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import quorate
@@ -22,7 +22,7 @@ class MessagesTest(NodeTest):
         self.assertEqual(q.publish(topic, "unique", unique="x"), q.publish(topic, "dropped", unique="x"))
         q.publish(topic, "urgent", priority=9, ttl=3600)
         q.publish(topic, "later", delay=3600)
-        q.publish(topic, "later", at=datetime.now(timezone.utc) + timedelta(days=400))
+        q.publish(topic, "later", at=datetime.now(UTC) + timedelta(days=400))
         q.publish(topic, "first of its key", key="k", priority=0)
         q.publish(topic, "second of its key", key="k", priority=0)
         bodies = [message.body for message in q.fetch(topic, count=10)]

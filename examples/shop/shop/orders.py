@@ -36,7 +36,7 @@ def fulfil(job: quorate.TaskJob[Order]) -> str:
             job.step("ship", lambda: book(job, "shipped_cents", total))
             job.spawn("mail", tasks.mails, f"Order {job.data.number} is on its way.")
             return "shipped"
-    except (quorate.StepFailedError, quorate.WaitTimeoutError):
+    except quorate.StepFailedError, quorate.WaitTimeoutError:
         pass
     job.step("refund", lambda: refund(job, payment))
     job.spawn("refund mail", tasks.mails, f"We have refunded {payment}.")

@@ -1,7 +1,7 @@
 """The debounced task and the schedules."""
 
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest import mock
 
 from shop import app, reports, tasks
@@ -28,7 +28,7 @@ def test_two_checks_buy_an_item_once(q):
 
 
 def test_a_late_report_is_about_the_day_before_its_scheduled_time():
-    job = mock.Mock(scheduled_at=datetime(2026, 3, 1, 3, tzinfo=timezone.utc))
+    job = mock.Mock(scheduled_at=datetime(2026, 3, 1, 3, tzinfo=UTC))
     reports.report(job)
     job.transaction.submit.assert_called_once_with(tasks.mails, "The revenue of 2026-02-28 was 28000 cents.")
 

@@ -92,7 +92,7 @@ async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
         case "guarded":
             try:
                 await value_of(job.step("locked", lambda: lock_in_step(job, argument)))
-            except (Exception, quorate.Suspended):
+            except Exception, quorate.Suspended:
                 raise quorate.Reject("a planned failure") from None
         case "try":
             try:

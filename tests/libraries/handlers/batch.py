@@ -43,7 +43,7 @@ def _run_sequels(cluster: Cluster, command: list[str], cases: list[Case]) -> Non
             case.fault = fault
 
 
-def _trace(fault: Fault, batch: "_Batch", cluster: Cluster, command: list[str]) -> list[Case]:
+def _trace(fault: Fault, batch: _Batch, cluster: Cluster, command: list[str]) -> list[Case]:
     """Finds the program that has broken a process. Returns the cases that need not run again."""
     begun = [case for case in batch.cases if case.id]
     if not begun:

@@ -92,7 +92,7 @@ class Case:
     history: list[StoredEvent] = field(default_factory=list)
     """The newest event comes first."""
     open_children: int = 0
-    sequel: "Sequel | None" = None
+    sequel: Sequel | None = None
 
     def plans(self) -> list[Plan]:
         time_limit_ms = TIME_LIMIT_MS * self.program.has_time_limit
@@ -196,7 +196,7 @@ class Case:
             info = fields(cluster.call("QINFO", f"{self.topic}:children") or [])
             self.open_children = info.get("messages", 0)
 
-    def plan_sequel(self) -> "Sequel | None":
+    def plan_sequel(self) -> Sequel | None:
         if self.next_id and not self.fault and self.final.state in _VERBS:
             self.sequel = Sequel(
                 self.handler, self.program, self.topic, before=self, id=self.id, key=self.key

@@ -165,8 +165,6 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"{options.checkout} is no checkout of Quorate")
     if "rust" in (options.client or ()) and options.checkout.resolve() != _CHECKOUT:
         parser.error("--checkout cannot change the library of Rust; build its handler-worker beside --server")
-    if sys.version_info < (3, 11):
-        parser.error("the programs use task groups, so run Python 3.11 or later")
     return options
 
 

@@ -121,7 +121,7 @@ def build_typescript(directory: Path) -> Commands:
         )
         commands[example.name] = ["node", str(path.with_suffix(".mjs"))]
     options = {"strict": True, "noUncheckedIndexedAccess": True, "skipLibCheck": True}
-    versions = {"target": "es2022", "module": "node16", "lib": ["es2023"], "types": ["node"]}
+    versions = {"target": "es2025", "module": "node20", "lib": ["es2025"], "types": ["node"]}
     (directory / "tsconfig.json").write_text(json.dumps({"compilerOptions": options | versions}))
     _run(library / "node_modules" / ".bin" / "tsc", directory=directory)
     return commands
@@ -177,7 +177,7 @@ def build_go(directory: Path) -> Commands:
     _run("go", "mod", "edit", "-replace", f"{_GO_LIBRARY}={ROOT / 'client' / 'go'}", directory=directory)
     _run("go", "mod", "tidy", directory=directory)
     # The library promises this version of the language.
-    _run("go", "mod", "edit", "-go=1.23", directory=directory)
+    _run("go", "mod", "edit", "-go=1.27", directory=directory)
     _run(
         "go", "build", "-buildvcs=false", "-gcflags=examples/...=-N -l", "-ldflags=-s -w", directory=directory
     )

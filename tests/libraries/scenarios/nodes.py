@@ -43,7 +43,7 @@ def poll(what: str, probe: Callable[[], T | None], patience: float = PATIENCE) -
     return result
 
 
-def in_thread(work: Callable[[], T]) -> "Future[T]":
+def in_thread(work: Callable[[], T]) -> Future[T]:
     """Unlike the thread of an executor, this one does not delay the end of the process."""
     future: Future[T] = Future()
 

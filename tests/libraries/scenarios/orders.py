@@ -72,12 +72,12 @@ class Shop:
         self._rust_drivers = itertools.cycle([rust_driver, None, None, rust_driver])
         self.workers = [self._start_worker(_OLD), self._start_worker(_OLD)]
 
-    def _start_worker(self, version: str) -> "subprocess.Popen[bytes]":
+    def _start_worker(self, version: str) -> subprocess.Popen[bytes]:
         if driver := next(self._rust_drivers):
             return self._start(version, driver, "orders", version)
         return self._start(version, *_PYTHON, _WORKER)
 
-    def _start(self, version: str, *command: str) -> "subprocess.Popen[bytes]":
+    def _start(self, version: str, *command: str) -> subprocess.Popen[bytes]:
         tree = self._directory / version
         settings = {
             "QUORATE_URL": "quorate://" + ",".join(node.address for node in self._cluster.nodes),

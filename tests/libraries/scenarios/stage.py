@@ -46,11 +46,11 @@ class Stage:
         self._cleanup.callback(proxy.close)
         return proxy
 
-    def with_own_node(self, *flags: str) -> "Stage":
+    def with_own_node(self, *flags: str) -> Stage:
         """Returns a stage with a new cluster of one node, which has these settings."""
         return self.with_own_cluster(*flags, size=1, shards=1)
 
-    def with_own_cluster(self, *flags: str, size: int, shards: int) -> "Stage":
+    def with_own_cluster(self, *flags: str, size: int, shards: int) -> Stage:
         cluster = Cluster(self.leader.command[0], *flags, size=size, shards=shards)
         self._cleanup.callback(cluster.close)
         stage = Stage(cluster, self.clients, self._name, self._cleanup)

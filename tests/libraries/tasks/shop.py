@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from http.client import HTTPConnection
 from typing import Any
@@ -30,7 +30,7 @@ class Receipt:
     by: str
 
 
-ORDER = Order(2**62 + 1, "<grüß 😀>", datetime(2027, 5, 1, 8, 30, tzinfo=timezone.utc))
+ORDER = Order(2**62 + 1, "<grüß 😀>", datetime(2027, 5, 1, 8, 30, tzinfo=UTC))
 KEEP = timedelta(days=1)
 
 q = quorate.Client()

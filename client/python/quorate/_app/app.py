@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
+from typing import Any, TypedDict, TypeVar, Unpack, overload
 
 from .._arguments import Duration, Name
 from .._async_client import AsyncClient
@@ -19,9 +19,6 @@ from .health import Health
 from .registry import ScheduleOptions, Selection, naming
 from .run import RunSettings
 from .runner import Runner
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 T = TypeVar("T")
 _Decorator = Callable[[T], T]
@@ -154,13 +151,11 @@ class App(_AppBase):
 
     @overload
     def handler(
-        self, task: Task[Body, Result, Inbox], **options: "Unpack[HandlerOptions]"
+        self, task: Task[Body, Result, Inbox], **options: Unpack[HandlerOptions]
     ) -> _Decorator[Callable[[TaskJob[Body, Inbox]], Result]]: ...
 
     @overload
-    def handler(
-        self, task: Name, **options: "Unpack[TopicOptions]"
-    ) -> _Decorator[Callable[[Job], object]]: ...
+    def handler(self, task: Name, **options: Unpack[TopicOptions]) -> _Decorator[Callable[[Job], object]]: ...
 
     def handler(self, task: AnyTask | Name, **options: Any) -> Any:
         """Returns a decorator that adds a handler, and leaves the function unchanged.
@@ -235,12 +230,12 @@ class AsyncApp(_AppBase):
 
     @overload
     def handler(
-        self, task: Task[Body, Result, Inbox], **options: "Unpack[HandlerOptions]"
+        self, task: Task[Body, Result, Inbox], **options: Unpack[HandlerOptions]
     ) -> _Decorator[Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]]]: ...
 
     @overload
     def handler(
-        self, task: Name, **options: "Unpack[TopicOptions]"
+        self, task: Name, **options: Unpack[TopicOptions]
     ) -> _Decorator[Callable[[Job], Awaitable[object]]]: ...
 
     def handler(self, task: AnyTask | Name, **options: Any) -> Any:

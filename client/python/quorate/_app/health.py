@@ -98,7 +98,7 @@ def _accept_until_stop(
         try:
             connection, _ = listener.accept()
             threading.Thread(target=answer, args=[connection], name="quorate-probe", daemon=True).start()
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             # The process lacks descriptors or threads, or the client has left.
             threading.Event().wait(_ACCEPT_PAUSE)
 

@@ -49,7 +49,7 @@ class Pool:
                 if key not in self._cancels:
                     await self._runtime.pause()  # The loop starts its tasks eagerly.
                 await work()
-            except (asyncio.CancelledError, GeneratorExit):
+            except asyncio.CancelledError, GeneratorExit:
                 raise
             except BaseException as error:
                 self._fail(error)

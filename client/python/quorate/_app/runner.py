@@ -95,7 +95,7 @@ class Runner:
                 return reason
             try:
                 return asyncio.run_coroutine_threadsafe(self.health(), loop).result(READY_WITHIN + 0.1).reason
-            except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError, RuntimeError):
+            except concurrent.futures.TimeoutError, concurrent.futures.CancelledError, RuntimeError:
                 return "the event loop is not responding"
 
         return probe

@@ -38,7 +38,7 @@ class Dialer:
                     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     plain.connect(target)
                     return self._secure(plain, address.host)
-            except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            except ssl.SSLEOFError, ssl.SSLZeroReturnError:
                 failure = UnavailableError("the node closed the connection during the TLS handshake")
             except ssl.SSLCertVerificationError as error:
                 advice = "pass the cluster's ca.pem as ca_file, and use a host name from the certificate"

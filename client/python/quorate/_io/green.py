@@ -44,8 +44,8 @@ def original(module: str, name: str) -> Any:
     return getattr(import_module(module), name)
 
 
-native_lock: "Callable[[], threading.Lock]" = original("_thread", "allocate_lock")
-native_rlock: "Callable[[], threading.RLock]" = original("_thread", "RLock")
+native_lock: Callable[[], threading.Lock] = original("_thread", "allocate_lock")
+native_rlock: Callable[[], threading.RLock] = original("_thread", "RLock")
 _start_thread = original("_thread", "start_new_thread")
 _this_thread = original("_thread", "_local")()
 
@@ -115,7 +115,7 @@ class _EventletHub:
     def _serve(self) -> None:
         try:
             self._run_posted()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # A signal handler raises in any greenlet, and the program's last calls need this one.
             self.spawn(self._serve)
             raise

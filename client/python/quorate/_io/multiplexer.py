@@ -27,7 +27,7 @@ class Waits(Protocol):
 
 
 class _Event:
-    def __init__(self, on_set: Callable[["_Event"], None]) -> None:
+    def __init__(self, on_set: Callable[[_Event], None]) -> None:
         self.is_set = False
         self.deadline = math.inf
         self._on_set = on_set
@@ -43,7 +43,7 @@ class _Event:
 
 
 @types.coroutine
-def _suspend(event: _Event) -> Generator[_Event, None, None]:
+def _suspend(event: _Event) -> Generator[_Event]:
     yield event
 
 

@@ -48,7 +48,7 @@ class Transport:
         """True while it is under way. A signal handler that raises can cut its `on_done` short."""
         return self._channel_of(request) is not None
 
-    def has_same_nodes(self, other: "Transport") -> bool:
+    def has_same_nodes(self, other: Transport) -> bool:
         return not set(self._url.addresses).isdisjoint(other._url.addresses)
 
     def event(self) -> Event:

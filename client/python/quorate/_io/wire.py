@@ -14,7 +14,7 @@ _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class SocketWire:
-    def __init__(self, receiver: Receiver, on_change: "Callable[[SocketWire], None]") -> None:
+    def __init__(self, receiver: Receiver, on_change: Callable[[SocketWire], None]) -> None:
         """`on_change` is called when the wire opens or closes, or its backlog begins or ends."""
         self.fd = -1
         self.is_closed = False

@@ -100,7 +100,7 @@ def child_identity(parent_identity: bytes, name: bytes) -> bytes:
 
 
 def uuid_of(*parts: bytes) -> str:
-    """Returns a UUID of version 5. `uuid5` is slower, and takes no bytes before Python 3.12."""
+    """Returns a UUID of version 5. `uuid5` is slower."""
     name = b"".join([b"%d:%s" % (len(part), part) for part in parts])
     text = hashlib.sha1(_KEY_NAMESPACE + name, usedforsecurity=False).hexdigest()
     variant = "89ab"[int(text[16], 16) & 3]

@@ -1,7 +1,7 @@
 """What the cluster knows about a job: the maps of QGET and PEEK."""
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypeAlias, TypeVar
 
 from .._arguments import shown
@@ -9,7 +9,7 @@ from .._arguments import shown
 StoredState: TypeAlias = Literal["ready", "delayed", "leased", "dead"]
 T = TypeVar("T")
 
-_EPOCH = datetime.fromtimestamp(0, timezone.utc)
+_EPOCH = datetime.fromtimestamp(0, UTC)
 _TEXTS = {"state", "reason", "waits_for", "held_by", "worker", "outcome", "kind", "no_redrive"}
 
 

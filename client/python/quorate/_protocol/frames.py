@@ -94,7 +94,7 @@ def take_frame(buffer: bytearray) -> Frame | None:
         reply, at = _decode(body, 0, 0)
         if kind == _ERROR:
             kind, reply = REPLY, refusal_of_fields(reply)
-    except (LookupError, TypeError, AttributeError, ValueError, struct.error):
+    except LookupError, TypeError, AttributeError, ValueError, struct.error:
         raise FrameError("a reply is malformed") from None
     if at != length:
         raise FrameError("a reply does not have the length of its frame")

@@ -51,7 +51,7 @@ class _Probe:
     """Asks one node on a connection that serves nothing else."""
 
     def __init__(
-        self, url: Url, host: Host, turn: int, shard: int | None, on_end: "Callable[[_Probe, bool], None]"
+        self, url: Url, host: Host, turn: int, shard: int | None, on_end: Callable[[_Probe, bool], None]
     ) -> None:
         self.turn = turn
         self._on_end = on_end

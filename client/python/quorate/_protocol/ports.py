@@ -51,7 +51,7 @@ class Receiver(Protocol):
 class Alarm:
     """Calls a function at the earliest of the times that were set since its last call."""
 
-    def __init__(self, callback: Callable[[], None], on_change: "Callable[[Alarm], None]") -> None:
+    def __init__(self, callback: Callable[[], None], on_change: Callable[[Alarm], None]) -> None:
         self.when = math.inf
         self._callback = callback
         self._on_change = on_change

@@ -39,7 +39,7 @@ class Request:
     uses_database_0 = False
     reports_full_disk = False
     """The BUSY of a full disk is final, because the sender decides how long it waits for room."""
-    on_done: "Callable[[Request], None] | None" = None
+    on_done: Callable[[Request], None] | None = None
     undo: Callable[[Any], None] | None = None
     """Gets a successful reply that the caller no longer takes."""
     wake: Callable[[], None] | None = None
@@ -83,7 +83,7 @@ class Request:
         self.wait = wait
         self.wait_index = wait_index
 
-    def in_database_0(self) -> "Request":
+    def in_database_0(self) -> Request:
         """For the keys that belong to a topic, which the clients of all databases share."""
         self.uses_database_0 = True
         return self

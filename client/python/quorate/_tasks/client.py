@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING, Generic, Unpack
 
 from .._app.workers import AsyncTaskWorker
 from .._arguments import Duration
@@ -13,24 +13,22 @@ from .._transaction import Transaction, only_command
 from .._worker.settings import GRACE, Handler
 from .handle import AsyncTaskHandle
 from .job import AsyncTaskJob
-from .task import Body, Inbox, JobOptions, OptionalInbox, Result, Task, check_task, text_word
+from .task import Body, Inbox, JobOptions, Result, Task, check_task, text_word
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .._async_client import AsyncClient
 
 
-class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
+class AsyncTaskClient(Generic[Body, Result, Inbox]):
     """Submits, finds and runs the jobs of one task. `AsyncClient.task` creates it."""
 
-    def __init__(self, client: "AsyncClient", task: Task[Body, Result, Inbox]) -> None:
+    def __init__(self, client: AsyncClient, task: Task[Body, Result, Inbox]) -> None:
         check_task(task)
         self._client = client
         self._core, self._timeout = client._core, client._timeout
         self._task = task
 
-    async def submit(self, body: Body, **options: "Unpack[JobOptions]") -> AsyncTaskHandle[Result, Inbox]:
+    async def submit(self, body: Body, **options: Unpack[JobOptions]) -> AsyncTaskHandle[Result, Inbox]:
         """Submits a job, and returns its handle. A wrong body raises `TypeError`.
 
         With a `name`, a repeated call returns the first job, until `keep` after its end. With

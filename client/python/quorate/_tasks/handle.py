@@ -6,11 +6,11 @@ from .._arguments import Duration, Name
 from .._core import Core
 from .._jobs.format import TIMED_OUT
 from .._jobs.handle import AsyncJobHandle
-from .task import Inbox, OptionalInbox, Result, Task
+from .task import Inbox, Result, Task
 from .types import PLAIN
 
 
-class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
+class AsyncTaskHandle(AsyncJobHandle, Generic[Result, Inbox]):
     """A job as its caller sees it, from `submit`, `job` or `find_job` of an `AsyncTaskClient`."""
 
     def __init__(

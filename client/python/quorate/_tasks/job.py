@@ -5,8 +5,8 @@ import math
 import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
 
 from .._arguments import Duration, Name, shown, word
 from .._errors import UsageError
@@ -15,12 +15,10 @@ from .._transaction import Transaction
 from .._values import InexactValueError
 from .._worker.delivery import Delivery
 from .._worker.job import Job, list_of, timeout_option
-from .task import Body, ChildOptions, Inbox, OptionalInbox, Task, check_task
+from .task import Body, ChildOptions, Inbox, Task, check_task
 from .types import PLAIN, Codec, codec_of, codec_of_result
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .._async_client import AsyncClient
     from .._blocking import Client
 
@@ -28,7 +26,7 @@ B = TypeVar("B")
 T = TypeVar("T")
 Call = Coroutine[Any, Any, T]
 
-_EPOCH = datetime.fromtimestamp(0, timezone.utc)
+_EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 @dataclass(frozen=True)
@@ -47,7 +45,7 @@ class TaskChild(Generic[T]):
         return self._result()
 
 
-class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
+class TaskJobBase(Generic[Body, Inbox]):
     """`TaskJob` and `AsyncTaskJob` add only the types of the calls that return a value."""
 
     data: Body
@@ -96,7 +94,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         text = self._delivery.lease.row["headers"].get(SCHEDULED_HEADER, b"")
         try:
             return _EPOCH + timedelta(milliseconds=int(text)) if text.isdigit() else None
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return None
 
     @property
@@ -246,7 +244,7 @@ class TaskJob(TaskJobBase[Body, Inbox]):
     A stored value that does not fit its type fails the delivery, even if the handler catches that.
     """
 
-    client: "Client"
+    client: Client
     """The client that runs the job. Its writes are not part of the job's commit."""
 
     def step(self, name: str, function: Callable[[], T], *, returns: object = ...) -> T:
@@ -269,7 +267,7 @@ class TaskJob(TaskJobBase[Body, Inbox]):
         return cast("Inbox | None", self._receive(name, timeout, or_close))
 
     def spawn(
-        self, name: str, task: Task[B, T, Any], body: B, **options: "Unpack[ChildOptions]"
+        self, name: str, task: Task[B, T, Any], body: B, **options: Unpack[ChildOptions]
     ) -> TaskChild[T]:
         """Submits a child once, with the options of `Job.spawn`.
 
@@ -278,7 +276,7 @@ class TaskJob(TaskJobBase[Body, Inbox]):
         return cast("TaskChild[T]", self._spawn(name, task, [body], options, is_list=False))
 
     def spawn_many(
-        self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: "Unpack[ChildOptions]"
+        self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: Unpack[ChildOptions]
     ) -> list[TaskChild[T]]:
         """Like `spawn` for each body, but in few commits. See `Job.spawn_many`."""
         return cast("list[TaskChild[T]]", self._spawn(name, task, list_of(bodies), options, is_list=True))
@@ -287,7 +285,7 @@ class TaskJob(TaskJobBase[Body, Inbox]):
 class AsyncTaskJob(TaskJobBase[Body, Inbox]):
     """Like `TaskJob`, for an async handler. A test of a call without `await` raises an error."""
 
-    client: "AsyncClient"
+    client: AsyncClient
     """See `TaskJob.client`."""
 
     @overload
@@ -307,13 +305,13 @@ class AsyncTaskJob(TaskJobBase[Body, Inbox]):
         return cast("Call[Inbox | None]", self._receive(name, timeout, or_close))
 
     def spawn(
-        self, name: str, task: Task[B, T, Any], body: B, **options: "Unpack[ChildOptions]"
+        self, name: str, task: Task[B, T, Any], body: B, **options: Unpack[ChildOptions]
     ) -> Call[TaskChild[Call[T]]]:
         """See `TaskJob.spawn`."""
         return cast("Call[TaskChild[Call[T]]]", self._spawn(name, task, [body], options, is_list=False))
 
     def spawn_many(
-        self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: "Unpack[ChildOptions]"
+        self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: Unpack[ChildOptions]
     ) -> Call[list[TaskChild[Call[T]]]]:
         """See `TaskJob.spawn_many`."""
         return cast(

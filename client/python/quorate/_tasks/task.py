@@ -3,8 +3,7 @@
 import os
 from collections.abc import Mapping
 from datetime import datetime
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Any, Generic, NamedTuple, TypedDict, TypeForm, TypeVar
 
 from .._arguments import Duration, Value, millis, positive_seconds, word
 from .._errors import UsageError
@@ -13,24 +12,10 @@ from .types import codec_of
 
 Body = TypeVar("Body")
 Result = TypeVar("Result")
-if TYPE_CHECKING:
-    import typing_extensions
-    from typing_extensions import TypeForm as TypeForm
-
-    Inbox = typing_extensions.TypeVar("Inbox", default=Any)
-else:
-    TypeForm = type
-    Inbox = TypeVar("Inbox")
+Inbox = TypeVar("Inbox", default=Any)
 
 _PLAIN_JSON: Any = Any
 _KEEP_MS_MAX = 400 * 86_400_000
-
-
-class OptionalInbox:
-    """Allows `TaskJob[Order]` beside `TaskJob[Order, Change]`, as `Generic` does from 3.13 on."""
-
-    if not TYPE_CHECKING:
-        __class_getitem__ = classmethod(GenericAlias)
 
 
 class ChildOptions(TypedDict, total=False):
@@ -56,7 +41,7 @@ class Retention(NamedTuple):
     has_history: bool
 
 
-class Task(OptionalInbox, Generic[Body, Result, Inbox]):
+class Task(Generic[Body, Result, Inbox]):
     """A kind of job, declared once for its senders and its workers.
 
         orders = quorate.Task("{shop}orders", Order, Receipt, keep=timedelta(days=7))

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import inspect
 import logging
+from annotationlib import Format, get_annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from enum import Enum
 from types import NoneType, SimpleNamespace
@@ -125,7 +126,7 @@ class _PydanticCodec(Codec):
             stored = with_needed_fields(value, self._facts.discriminators)
         try:
             return self._dump(value, stored, by_alias=True)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # A model cannot read its own `serialization_alias`.
             with contextlib.suppress(TypeError, ValueError):
                 return self._dump(value, stored, by_alias=False)
@@ -176,9 +177,10 @@ def codec_of_result(function: Callable[..., object], exclude_unset: bool | None)
     while isinstance(function, functools.partial):
         function = function.func
     try:
-        if "return" not in (annotations := getattr(function, "__annotations__", {})):
-            return PLAIN
         # The annotations of the parameters may name types that only a type checker imports.
+        annotations = get_annotations(function, format=Format.FORWARDREF)
+        if "return" not in annotations:
+            return PLAIN
         result = SimpleNamespace(__annotations__={"return": annotations["return"]})
         names = getattr(inspect.unwrap(function), "__globals__", {})
         kind = get_type_hints(result, names, include_extras=True)["return"]

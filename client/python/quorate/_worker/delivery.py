@@ -583,7 +583,7 @@ def _call_listeners(listeners: list[Listener], outcome: Outcome) -> None:
             return
         try:
             listener(outcome.error)
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             log.exception("a job.on_outcome callback failed")
 
 

@@ -1,13 +1,11 @@
 """Finds the outcome for an error, with its reason and its line in the log. It does no I/O."""
 
-import builtins
 import random
 import signal
 from collections.abc import Iterator
 from concurrent.futures import BrokenExecutor
 from subprocess import CalledProcessError
 from traceback import walk_tb
-from typing import Any
 
 from .._errors import StepFailedError, UsageError, WaitTimeoutError
 from .._jobs.reasons import message_of, reason_of
@@ -17,8 +15,6 @@ from .rules.outcome import Kind, Outcome, nack_for
 
 STOPPED = "the worker has stopped"
 TIME_LIMIT_IS_OVER = "its time limit is over"
-# Python 3.10 has no groups of exceptions.
-_GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())
 _REJECTIONS = Reject, StepFailedError, WaitTimeoutError
 
 
@@ -34,12 +30,12 @@ class OtherShardError(Reject):
 
 def members(error: BaseException) -> tuple[BaseException, ...]:
     """Returns the errors directly within a group, or none."""
-    return tuple(error.exceptions) if isinstance(error, _GROUP) else ()
+    return tuple(error.exceptions) if isinstance(error, BaseExceptionGroup) else ()
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """Yields the error, or the errors within a group."""
-    if isinstance(error, _GROUP):
+    if isinstance(error, BaseExceptionGroup):
         for member in error.exceptions:
             yield from leaves(member)
     else:

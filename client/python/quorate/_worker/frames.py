@@ -16,8 +16,7 @@ from .errors import members
 def drop_frames(errors: Iterable[BaseException | None]) -> None:
     """Gives each error, and its causes, a traceback with the same lines but without variables.
 
-    `traceback.clear_frames` would keep the variables of closures. Before Python 3.13, it would also
-    close a waiting coroutine that has caught the error, such as the reader of a connection.
+    `traceback.clear_frames` would keep the variables of closures.
     """
     open_errors = list(errors)
     seen: set[int] = set()

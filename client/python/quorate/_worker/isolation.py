@@ -37,7 +37,7 @@ def in_context(
         return has_suspended
 
 
-def traces_on(task: "asyncio.Task[Any]") -> object:
+def traces_on(task: asyncio.Task[Any]) -> object:
     """The result changes if code keeps or cancels the running task.
 
     Two results are comparable only if the task has not suspended in between, because the event loop

@@ -4,7 +4,7 @@ import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol, Unpack, cast
 
 from .._arguments import Duration, Name, Value, millis, shown, time_left, time_option, word
 from .._errors import UsageError
@@ -13,9 +13,6 @@ from .._jobs.format import OWN_HEADERS, RESULT_HEADER, check_topic, lifetime_ms,
 from .._messages import Message
 from .._transaction import SpawnOptions, Transaction, only_command
 from .lease import JobLease
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 Listener = Callable[[BaseException | None], object]
 
@@ -55,11 +52,11 @@ class JobCalls(Protocol):
 
     def on_outcome(self, listener: Listener) -> None: ...
 
-    def steps_of(self, job: "Job") -> Steps: ...
+    def steps_of(self, job: Job) -> Steps: ...
 
     def take_lock(self, name: Name, options: LockOptions) -> object: ...
 
-    def set_progress(self, job: "Job", value: object) -> object: ...
+    def set_progress(self, job: Job, value: object) -> object: ...
 
 
 @dataclass(frozen=True)
@@ -233,7 +230,7 @@ class Job(Message):
         steps = self._calls.steps_of(self)
         return steps.present(steps.wait(awaited[1], awaited))
 
-    def spawn(self, name: Name, topic: Name, body: Any, **options: "Unpack[SpawnOptions]") -> Any:
+    def spawn(self, name: Name, topic: Name, body: Any, **options: Unpack[SpawnOptions]) -> Any:
         """Publishes a job once, and returns it as a `Child`.
 
         It has the options `json`, `headers`, `tenant`, `priority`, `delay`, `at` and `ttl` of
@@ -243,7 +240,7 @@ class Job(Message):
         return self._spawn(word(name), self._publications(topic, [body], **options), is_list=False)
 
     def spawn_many(
-        self, name: Name, topic: Name, bodies: Iterable[Any], **options: "Unpack[SpawnOptions]"
+        self, name: Name, topic: Name, bodies: Iterable[Any], **options: Unpack[SpawnOptions]
     ) -> Any:
         """Like `spawn` for each body, but in few commits. Returns the list of the children.
 
@@ -253,7 +250,7 @@ class Job(Message):
         """
         return self._spawn(word(name), self._publications(topic, list_of(bodies), **options), is_list=True)
 
-    def join(self, children: "Iterable[Child]") -> Any:
+    def join(self, children: Iterable[Child]) -> Any:
         """Leaves the handler until all these children have ended, well or not."""
         if isinstance(children, Child):
             raise TypeError("join needs a list; for one child, call job.join([child]) or child.result()")

@@ -33,7 +33,7 @@ class App(Protocol):
 
 
 apps: set[App] = set()
-line: list["Suspect"] = []
+line: list[Suspect] = []
 
 
 class Suspect:

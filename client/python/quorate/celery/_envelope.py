@@ -1,6 +1,6 @@
 """The stored form of a message: kombu's dictionary as JSON, as on its other transports."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from kombu.utils import json
@@ -19,7 +19,7 @@ def decode(body: bytes) -> Envelope | None:
     try:
         envelope: Envelope = json.loads(body)
         parts = (envelope["headers"], envelope["properties"]["delivery_info"])
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
     return envelope if all(isinstance(part, dict) for part in parts) else None
 
@@ -28,7 +28,7 @@ def priority_of(envelope: Envelope) -> int:
     """0 comes first, and 9 last."""
     try:
         return min(max(int(envelope["properties"]["priority"]), 0), 9)
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         return 0
 
 
@@ -42,5 +42,5 @@ def delay_of(envelope: Envelope) -> float:
     except ValueError:
         return 0  # The worker knows more formats, and reports a wrong one.
     # A worker reads a time without a zone as UTC too.
-    due = due.replace(tzinfo=due.tzinfo or timezone.utc)
-    return min(max((due - datetime.now(timezone.utc)).total_seconds(), 0), _DELAY_MAX)
+    due = due.replace(tzinfo=due.tzinfo or UTC)
+    return min(max((due - datetime.now(UTC)).total_seconds(), 0), _DELAY_MAX)

@@ -26,7 +26,7 @@ class UrlParts(NamedTuple):
     options: str
 
     @classmethod
-    def of(cls, url: str) -> "UrlParts":
+    def of(cls, url: str) -> UrlParts:
         """A list such as `quorate://a;quorate://b` becomes one URL, with TLS if any has it."""
         first, *others = re.split(r";\s*(?=quorates?://)", url.strip().rstrip(";"), maxsplit=1)
         scheme, _, rest = first.partition("://")
@@ -63,7 +63,7 @@ class Settings:
     timeout: float
 
     @classmethod
-    def of(cls, parts: UrlParts, default_prefix: str = "") -> "Settings":
+    def of(cls, parts: UrlParts, default_prefix: str = "") -> Settings:
         options = {}
         for option in filter(None, parts.options.split("&")):
             name, has_value, value = option.partition("=")

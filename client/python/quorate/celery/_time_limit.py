@@ -38,7 +38,7 @@ class TimeLimit:
         """A client for the next call."""
         return self._client.with_timeout(max(self._until - clock(), _CALL_WITHIN_MIN))
 
-    def __enter__(self) -> "TimeLimit":
+    def __enter__(self) -> TimeLimit:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

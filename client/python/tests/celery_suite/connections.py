@@ -6,7 +6,7 @@ import pickle
 import subprocess
 import sys
 import weakref
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 from celery import Celery, group
@@ -186,7 +186,7 @@ class KombuTest(SiteTest):
         self.assertEqual([self.receive().payload for _ in range(2)], [1, 2])
 
     def test_an_eta_beyond_the_longest_delay_waits_in_steps(self):
-        eta = datetime.now(timezone.utc) + timedelta(days=400)
+        eta = datetime.now(UTC) + timedelta(days=400)
         self.here.task("add", 1, 2).apply_async(eta=eta)
         (stored,) = self.here.client.call("PEEK", self.here.prefix + "celery")
         # This copy arrives as the original will after 30 days.

@@ -2,9 +2,7 @@
 
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Literal
-
-from typing_extensions import assert_type
+from typing import Literal, assert_type
 
 import quorate
 

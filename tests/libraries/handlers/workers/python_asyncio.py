@@ -56,7 +56,7 @@ async def hang(job: quorate.Job) -> None:
     await asyncio.Event().wait()
 
 
-def cancel_after_delivery(job: quorate.Job, task: "asyncio.Task[object]") -> None:
+def cancel_after_delivery(job: quorate.Job, task: asyncio.Task[object]) -> None:
     job.on_outcome(lambda _: task.get_loop().call_soon(task.cancel))
 
 

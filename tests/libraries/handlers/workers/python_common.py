@@ -34,7 +34,7 @@ def is_next(job: quorate.Job) -> bool:
     return bool(job.body == b"next" if isinstance(job, quorate.Job) else job.data == "next")
 
 
-def task_of(topic: str) -> "quorate.Task[str, str, str]":
+def task_of(topic: str) -> quorate.Task[str, str, str]:
     return quorate.Task(topic, str, str, message=str, keep=3600)
 
 
@@ -94,7 +94,7 @@ def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
     ]
 
 
-def in_thread(work: Callable[[], object]) -> "concurrent.futures.Future[object]":
+def in_thread(work: Callable[[], object]) -> concurrent.futures.Future[object]:
     """Unlike the thread of an executor, this one does not delay the end of the process."""
     future: concurrent.futures.Future[object] = concurrent.futures.Future()
 
@@ -119,7 +119,7 @@ def note_delivery(job: quorate.Job) -> None:
 
 
 def note_finding(
-    handle: quorate.JobHandle | quorate.AsyncJobHandle, state: str, events: "list[quorate.JobEvent]"
+    handle: quorate.JobHandle | quorate.AsyncJobHandle, state: str, events: list[quorate.JobEvent]
 ) -> None:
     words = [str(handle.id), state, *(event.outcome for event in events)]
     report("found", text=" ".join(words), topic=handle.topic.decode())

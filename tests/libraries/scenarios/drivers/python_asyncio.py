@@ -56,7 +56,7 @@ async def contend(stop: asyncio.Event, name: str) -> None:
                 value = int(await q.get(f"{name}:value") or 0) + 1
                 await q.set(f"{name}:value", value, fence=lock)
                 report("wrote", name, value, lock.token)
-        except (quorate.FencedError, quorate.LockLostError):
+        except quorate.FencedError, quorate.LockLostError:
             pass
 
 

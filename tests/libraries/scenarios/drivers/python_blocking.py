@@ -54,7 +54,7 @@ def contend(stop: threading.Event, name: str) -> None:
                 value = int(q.get(f"{name}:value") or 0) + 1
                 q.set(f"{name}:value", value, fence=lock)
                 report("wrote", name, value, lock.token)
-        except (quorate.FencedError, quorate.LockLostError):
+        except quorate.FencedError, quorate.LockLostError:
             pass
 
 

@@ -49,7 +49,7 @@ class Entries:
                     row["state"], row["value"], row["topic"], row["id"], "closed" in row, row.get("body_crc")
                 )
 
-    def add_all(self, other: "Entries") -> None:
+    def add_all(self, other: Entries) -> None:
         self.steps.update(other.steps)
         self.signals.update(other.signals)
         self.children.update(other.children)
@@ -63,7 +63,7 @@ class KnownEntries(Entries):
     mark = b"0"
     size_bytes = 0
 
-    def after(self, reply: Any) -> "KnownEntries":
+    def after(self, reply: Any) -> KnownEntries:
         """Returns what is known after the reply to QSTEPS with `mark`."""
         known = self if reply["skipped"] else KnownEntries()
         known.mark = reply["mark"]

@@ -473,7 +473,7 @@ class StepCalls:
             return
         (name,) = names
         text = f"the step {shown(name)!r} was cancelled, for example by a timeout around it"
-        error = asyncio.TimeoutError(text)
+        error = TimeoutError(text)
         error.__cause__ = cancellation
         outcome = outcome_for("failed", self._lease, error)._replace(is_provisional=True)
         if not self._store.is_loaded or name in self._store.steps:

@@ -1,6 +1,6 @@
 module scenario-driver-go
 
-go 1.23
+go 1.27
 
 require github.com/quorate/quorate/client/go v0.0.0
 
