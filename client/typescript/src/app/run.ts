@@ -13,7 +13,7 @@ import { Committer } from "../worker/commits.js";
 import type { AppContext, Settings, WorkerContext } from "../worker/context.js";
 import { Delivery } from "../worker/delivery.js";
 import { diesOfError } from "../worker/errors.js";
-import type { Holder, JobLease } from "../worker/lease.js";
+import type { JobLease } from "../worker/lease.js";
 import { PendingResults } from "../worker/pending.js";
 import { Presence } from "../worker/presence.js";
 import type { Outcome } from "../worker/rules/outcome.js";

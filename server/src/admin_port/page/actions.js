@@ -183,7 +183,7 @@ async function actOnAll({ action, topic, search = {}, children }) {
     } catch (thrown) {
       const error = /** @type {Error} */ (thrown);
       if (error.cause !== "TOOBIG" || batch.length === 1) {
-        throw new Error(`${progress()} The next batch failed. ${error.message}`);
+        throw new Error(`${progress()} The next batch failed. ${error.message}`, { cause: thrown });
       }
       // Together, these jobs have too many children for one request.
       size = Math.floor(batch.length / 2);

@@ -86,7 +86,6 @@ impl Shop {
 }
 
 impl Drop for Shop {
-    #[expect(clippy::print_stderr, reason = "a failed test shows the log of its worker")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.logs.text().lines().take(40).for_each(|line| eprintln!("{line}"));
