@@ -86,8 +86,8 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 			return c.findOutcome(l)
 		}
 		return notCommitted(errDeliveryEnded)
-	case errors.Is(err, ErrTooLarge) && result != "":
-		return rejection(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+	case errors.Is(err, ErrTooLarge):
+		return rejection(fmt.Errorf("the commit of the job is too large: %w", err))
 	case lacksRoom(err) && l.ctx.Err() != nil:
 		return notCommitted(context.Cause(l.ctx))
 	case lacksRoom(err):

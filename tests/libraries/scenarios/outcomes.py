@@ -65,7 +65,7 @@ TABLE: list[tuple[str, str, Outcome]] = [
     ("write+forward", "plain", DONE),
     ("write+forward", "full_topic", Outcome("soon", 0, "the topic holds")),
     ("write", "full_memory", Outcome("soon", 0, "OOM")),
-    ("write+headers", "no_caller", Outcome("after the backoff", 1, "32 headers")),
+    ("write+headers", "no_caller", Outcome("dead", 1, "32 headers")),
     ("write+share", "plain", DONE),
     ("write+share", "full_tenant", Outcome("soon", 0, "the tenant 'acme'")),
 ]
@@ -77,9 +77,6 @@ TABLE_OF_RESULTS: list[tuple[str, str, Outcome]] = [
 ]
 # A task has no worker for dead letters, and it stores a result even if no caller waits.
 ONLY_FOR_PLAIN_TOPICS = ("dead_letter", "no_caller")
-TABLE_OF_TASKS: list[tuple[str, str, Outcome]] = [
-    ("write+headers", "no_caller", Outcome("dead", 1, "32 headers")),
-]
 
 
 class StalledError(AssertionError):
@@ -255,9 +252,7 @@ def outcomes(stage: Stage, client: str) -> str:
 
     rows = TABLE + TABLE_OF_RESULTS * (client != "rust")
     if client == RUST_TASKS:
-        rows = [row for row in rows if row[1] not in ONLY_FOR_PLAIN_TOPICS] + TABLE_OF_TASKS
-    if client == "rust":
-        rows = [row for row in rows if row[0] != "write+headers"] + TABLE_OF_TASKS
+        rows = [row for row in rows if row[1] not in ONLY_FOR_PLAIN_TOPICS]
     # Encoding a large value blocks a driver with one thread, which would stall the other rows.
     small = [row for row in rows if "large" not in row[0]]
     shares = [small[first::_ROWS_AT_ONCE] for first in range(_ROWS_AT_ONCE)]

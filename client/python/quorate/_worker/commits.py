@@ -115,10 +115,8 @@ class Committer:
             if expiry and isinstance(error, AuthError):
                 # A user whose jobs have no progress need not have the right to its key.
                 return await self.commit(lease, transaction, result, variables, expires_progress=False)
-            if result and isinstance(error, TooLargeError):
-                raise library_rejection(
-                    f"the result and the job's transaction are too large: {error}"
-                ) from None
+            if isinstance(error, TooLargeError):
+                raise library_rejection(f"the commit of the job is too large: {error}") from None
             # The transaction may also answer another message.
             if not has_cause(error, "delivery_ended") or error.command != len(commands):
                 raise

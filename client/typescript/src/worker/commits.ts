@@ -100,8 +100,8 @@ export class Committer {
       if (checks.beside) await checks.beside;
       return { kind: "committed" };
     } catch (error) {
-      if (result && error instanceof TooLargeError) {
-        throw libraryReject(`the result, together with job.transaction, is too large: ${error.message}`);
+      if (error instanceof TooLargeError) {
+        throw libraryReject(`the commit of the job is too large: ${error.message}`);
       }
       if (attempts.length === 0) throw error;
       const maybeApplied = attempts.some((request) => request.maybeApplied);
