@@ -24,6 +24,16 @@ class LosingProxy(Proxy):
 
 
 class LostCommitTest(NodeTest):
+    def test_success_without_a_transaction_is_reported_after_the_acknowledgement(self):
+        job_id, seen = self.q.publish(self.name, ""), queue.Queue()
+
+        @self.q.worker(self.name)
+        def worker(job):
+            job.on_outcome(lambda error: seen.put((error, self.cluster.call("QGET", self.name, job_id))))
+
+        self.start_worker(worker)
+        self.assertEqual(seen.get(timeout=PATIENCE), (None, None))
+
     def outcome_after(self, *commands, has_history=True):
         """The commands arrive just before the commit. `{}` stands for the job's id."""
         call, topic = self.cluster.call, self.name

@@ -26,6 +26,16 @@ nodeTest("a job that is cancelled during a broken commit is no success", async (
   assert.equal(await q.get(name), null);
 });
 
+nodeTest("success without a transaction is reported after the acknowledgement", async ({ q, name }) => {
+  const id = await q.publish(name, "");
+  const { promise, resolve } = Promise.withResolvers();
+  const worker = q.worker(name, (job) => {
+    job.onOutcome(async (error) => resolve([error, await q.call("QGET", [name, id])]));
+  });
+  void worker.run();
+  assert.deepEqual(await promise, [undefined, null]);
+});
+
 for (const [place, run] of Object.entries({
   handler: (_, work) => work(),
   step: (job, work) => job.step("convert", work).catch(() => job.step("undo", assert.fail)),

@@ -440,7 +440,8 @@ class Delivery:
 
     def _needs_only_ack(self) -> bool:
         lease = self.lease
-        return is_empty(self.transaction) and not (self._result or lease.loss or lease.is_overdue())
+        needs_reply = self._result or self._listeners or lease.loss or lease.is_overdue()
+        return is_empty(self.transaction) and not needs_reply
 
     def _try_commit_without_slot(self) -> bool:
         """Only a mere result may commit so. The next job could depend on other writes, or on locks.
@@ -481,7 +482,8 @@ class Delivery:
                 await worker.transport.send(info, worker.client.timeout)
         if lease.told_loss:
             return lost(lease, lease.told_loss)
-        if is_empty(self.transaction) and not self._result:
+        # A listener must not hear of success before the cluster has confirmed it.
+        if is_empty(self.transaction) and not self._result and not self._listeners:
             # A late ACK still counts until the job is delivered again.
             return Outcome("done", lease.loss_error(lease.loss) if lease.loss else None)
         if not worker.supply.has(lease):

@@ -450,7 +450,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (progress?.held) progress.flush().catch(() => undefined);
     const time = now();
     const isOverdue = lease.isOverdue(time);
-    if (result || locks || (this.#transaction && !this.#transaction.isEmpty)) {
+    // A listener must not hear of success before the cluster has confirmed it.
+    if (result || locks || this.#listeners || (this.#transaction && !this.#transaction.isEmpty)) {
       const { transaction } = this;
       return this.#commit(isOverdue, { transaction, locks, result, hasProgress: progress !== undefined });
     }
