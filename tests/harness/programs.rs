@@ -66,17 +66,13 @@ fn provide(programs: &[&str]) -> PathBuf {
         return directory.into();
     }
     let this = std::env::current_exe().expect("the path of this program");
-    let directory = this.parent().expect("the directory of this program");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet"]).args(programs.iter().flat_map(|program| ["--bin", program]));
     build.args(IS_WORKSPACE_BUILD.then_some("--workspace")).current_dir(repository());
-    // `cargo build` writes the programs to target/PROFILE/. This program is also there, or it is a
-    // test program, target/PROFILE/deps/TEST-HASH.
-    let mut profile = directory;
-    if directory.ends_with("deps") {
-        profile = directory.parent().expect("the directory of the profile");
-    }
+    // `cargo build` writes the programs to target/PROFILE/, where cargo also keeps its lock.
+    let profile = this.ancestors().find(|it| it.join(".cargo-lock").exists());
+    let profile = profile.expect("cargo has built this program; otherwise set QUORATE_TEST_PROGRAMS");
     if profile.ends_with("release") {
         build.arg("--release");
     }
