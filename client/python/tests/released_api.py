@@ -25,7 +25,9 @@ def concerns_programs(breakage):
     is_for_celery = path[-2] in ("Transport", "Backend")
     # griffe takes the expression that initializes an attribute for its value.
     is_value = breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
-    return not (is_for_celery or is_value or ".".join(path[-2:]) in INTERNAL)
+    # `further_breaks` checks the bases that a program can name. griffe does not read `Generic`.
+    is_base = breakage.kind is griffe.BreakageKind.CLASS_REMOVED_BASE or path[-1] == "__class_getitem__"
+    return not (is_for_celery or is_value or is_base or ".".join(path[-2:]) in INTERNAL)
 
 
 def line_for(breakage):
@@ -53,7 +55,8 @@ def further_breaks(old, new):
         if name not in map(str, new.exports) or name not in new.members:
             yield f"{name}: it is no longer exported"
         elif old[name].is_class and new[name].is_class:
-            for base in ancestors(old[name]) - ancestors(new[name]):
+            internal = {base.name for base in old[name].mro()} - set(map(str, old.exports))
+            for base in ancestors(old[name]) - ancestors(new[name]) - internal:
                 yield f"{name}: it is no longer a subclass of {base}"
             if "NamedTuple" in ancestors(old[name]) and fields(old[name]) != fields(new[name]):
                 yield f"{name}: the tuple has other fields"
