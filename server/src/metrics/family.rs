@@ -152,22 +152,21 @@ impl Collector for Family {
     }
 }
 
-/// Returns the text for the value of a label, which the library writes unchanged.
+/// Returns the text for the value of a label, which the library then escapes for its format.
 ///
 /// Prometheus reads a control character or a byte outside UTF-8 as `\xNN`, and a backslash as two.
 fn escaped(value: &[u8]) -> String {
     fn push_bytes(text: &mut String, bytes: &[u8]) {
         // The result is ignored, because writing to a string cannot fail.
         for byte in bytes {
-            _ = write!(text, r"\\x{byte:02x}");
+            _ = write!(text, r"\x{byte:02x}");
         }
     }
     let mut text = String::with_capacity(value.len());
     for chunk in value.utf8_chunks() {
         for c in chunk.valid().chars() {
             match c {
-                '\\' => text.push_str(r"\\\\"),
-                '"' => text.push_str("\\\""),
+                '\\' => text.push_str(r"\\"),
                 c if c.is_control() => push_bytes(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
                 c => text.push(c),
             }

@@ -172,7 +172,7 @@ fn keys_that_the_source_has_lost_fail_the_next_import_and_are_deleted_only_on_re
     ends(&mut import(&cluster, &url, "--match session:a*"), 0, " 1 equal");
     ends(&mut import(&cluster, &url, "--extra-keys keep"), 0, " 1 equal");
     let mistyped =
-        ends(&mut import(&cluster, &format!("{url}/7"), "--to-database 0 --extra-keys delete"), 1, "");
+        ends(&mut import(&cluster, &format!("{url}/2"), "--to-database 0 --extra-keys delete"), 1, "");
     assert!(mistyped.err.contains("nothing is deleted"), "{mistyped:?}");
     ends(&mut import(&cluster, &url, "--extra-keys delete --dry-run"), 0, "\n2 extra, to delete");
     assert_eq!(ask(&mut target, "DBSIZE"), "3");
