@@ -34,8 +34,7 @@ impl Value {
     /// of the sum.
     #[must_use]
     pub fn durations(bounds: &[u64], counts: &[u64], sum: u64, per_second: f64) -> Self {
-        // The library writes the largest number as `+Inf`.
-        let bounds = bounds.iter().map(|&bound| bound as f64 / per_second).chain([f64::MAX]);
+        let bounds = bounds.iter().map(|&bound| bound as f64 / per_second).chain([f64::INFINITY]);
         Self::Durations(sum as f64 / per_second, bounds.zip(counts.iter().copied()).collect())
     }
 }
