@@ -1,7 +1,7 @@
 //! Tests of SNAPSHOT and SNAPSHOT READ: which snapshots clients can list and read, and when the
 //! node rejects their requests.
 
-use crate::simulated_cluster::{SimulatedCluster, set};
+use crate::simulated_cluster::{SimulatedCluster, op, set};
 use quorate_engine::effect::{Input, NodeCommand};
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::limits::SNAPSHOT_WAITERS_MAX;
@@ -70,6 +70,25 @@ fn after_ok_the_snapshots_of_a_node_contain_all_acknowledged_writes() {
     assert_eq!(call(&mut cluster, 1, NodeCommand::Snapshot), Reply::OK);
     let same = list(&mut cluster, 1).iter().filter(|row| before.contains(row)).count();
     assert!(same >= 15, "only {same} shards have the same snapshot");
+}
+
+#[test]
+fn a_snapshot_has_no_key_whose_removal_still_waits_for_a_slow_disk() {
+    let mut cluster = SimulatedCluster::new(1);
+    cluster.shards = 1;
+    cluster.start(1);
+    cluster.run(30);
+    let id = cluster.submit_next(1, vec![set("kept", "STAYS"), op("SET mortal GONE PX 200")]);
+    cluster.run_until("the writes", |cluster| cluster.answer(1, id + 1).is_some());
+    cluster.suspended_commits.insert(NodeId(1));
+    cluster.run(3);
+    let id = cluster.submit_to_node(1, NodeCommand::Snapshot);
+    cluster.run(2);
+    cluster.resume_commits();
+    cluster.run_until("the snapshot", |cluster| cluster.answer(1, id) == Some(Reply::OK));
+    let row = list(&mut cluster, 1)[0];
+    let piece = format!("{:?}", read(&mut cluster, 1, row, 0));
+    assert!(piece.contains("STAYS") && !piece.contains("GONE"), "{piece}");
 }
 
 #[test]

@@ -264,6 +264,12 @@ impl Leader {
         if self.cleanup.caught_up_index() > cx.applied.index {
             self.reads.await_cleanup(self.cleanup.caught_up_index());
         }
+        // A backup must not have what has expired, also if the entry that removes it is on its way.
+        if self.reads.has_new_for_snapshot()
+            && cx.applied.state.next_deadline().is_some_and(|deadline| deadline <= self.clock.read(cx.now))
+        {
+            self.reads.await_cleanup(cx.consensus.last_index());
+        }
         self.reads.confirm(cx, self.lease_until);
         self.answer_reads(cx);
     }

@@ -93,6 +93,10 @@ impl Reads {
             || self.new.iter().any(|read| matches!(*read.work, Work::Op(_)) || read.is_for_snapshot())
     }
 
+    pub(super) fn has_new_for_snapshot(&self) -> bool {
+        self.new.iter().any(Read::is_for_snapshot)
+    }
+
     /// Lets the new reads wait for the entry `index`, if one of them may see what it removes.
     pub(super) fn await_cleanup(&mut self, index: Index) {
         if index > self.floor && self.new.iter().any(may_see_leftovers) {
