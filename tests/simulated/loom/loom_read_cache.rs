@@ -9,9 +9,12 @@
 //! To limit the number of cases, each test has at most three threads, and loom interrupts each
 //! thread at most twice.
 
+// After a found bug, threads unwind outside of the model, where loom's own `Arc` would abort.
+use std::sync::Arc;
+
 use bytes::Bytes;
+use loom::sync::Mutex;
 use loom::sync::atomic::{AtomicBool, Ordering};
-use loom::sync::{Arc, Mutex};
 use loom::thread;
 use loom_cache::client_tracking::{Invalidations, Tracking};
 use loom_cache::{ReadCacheModel, TrackingModel, lookup_before_lock, table_first};
