@@ -49,8 +49,8 @@ func JobWith(salt int64, topic, group string, firstID int64) *Delivery {
 }
 
 // FollowUpIdentity is the header of a job that the transaction of this one publishes.
-func (d *Delivery) FollowUpIdentity(step, topic, name string, number int) string {
-	return d.lease.followUpIdentity(step, topic, name, number)
+func (d *Delivery) FollowUpIdentity(step, topic, name string, number int, body ...string) string {
+	return d.lease.followUpIdentity(step, topic, name, number, body...)
 }
 
 // ChildWith is like JobWith, for a child of a task.

@@ -17,7 +17,12 @@ func (d *Delivery) commitRequest(ctx context.Context, further ...[]string) (*req
 		return nil, err
 	}
 	draft.commands = slices.Clone(draft.commands)
-	numbers := map[[2]string]int{}
+	sizes, numbers := map[[2]string]int{}, map[[3]string]int{}
+	for _, command := range draft.commands {
+		if words := command.words; isPub(words) {
+			sizes[[2]string{words[1], pubOption(words, "NAME")}]++
+		}
+	}
 	for at, command := range draft.commands {
 		words := command.words
 		if !isPub(words) {
@@ -27,8 +32,13 @@ func (d *Delivery) commitRequest(ctx context.Context, further ...[]string) (*req
 			return nil, err
 		}
 		topic, name := words[1], pubOption(words, "NAME")
-		identity := d.lease.followUpIdentity(draft.step, topic, name, numbers[[2]string{topic, name}])
-		numbers[[2]string{topic, name}]++
+		kind, body := [3]string{topic, name}, []string(nil)
+		// Several jobs may come in another order next time. A single one may have a new timestamp.
+		if sizes[[2]string{topic, name}] > 1 {
+			kind[2], body = words[2], words[2:3]
+		}
+		identity := d.lease.followUpIdentity(draft.step, topic, name, numbers[kind], body...)
+		numbers[kind]++
 		if !slices.Contains(words[3:], identityHeader) {
 			draft.commands[at].words = append(slices.Clip(words), "HEADER", identityHeader, identity)
 		}

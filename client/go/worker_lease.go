@@ -39,8 +39,9 @@ func (l *jobLease) childIdentity(name string) string {
 }
 
 // followUpIdentity is that of a job in a transaction. The number counts the earlier ones with this topic and name.
-func (l *jobLease) followUpIdentity(step, topic, name string, number int) string {
-	return idempotencyKey("follow-up", idempotencyKey(append(l.identityParts(), "")...), step, topic, name, decimal(number))
+func (l *jobLease) followUpIdentity(step, topic, name string, number int, body ...string) string {
+	parentKey := idempotencyKey(append(l.identityParts(), "")...)
+	return idempotencyKey(append([]string{"follow-up", parentKey, step, topic, name, decimal(number)}, body...)...)
 }
 
 // keyLifetimeMs is that of a result or of the progress. A task keeps it short if an event has the result.

@@ -1,6 +1,7 @@
 """Lets an application run code around each publication and each job."""
 
 import contextlib
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from contextvars import Context, copy_context
@@ -122,16 +123,24 @@ def option_in(words: list[bytes], name: bytes) -> bytes | None:
 
 def with_identities(commands: list[list[bytes]], parent: JobLease, step: bytes) -> list[list[bytes]]:
     """Gives each published job idempotency keys that stay the same after a restore."""
-    result, parent_key, header = list(commands), None, IDENTITY_HEADER.encode()
-    counts: dict[tuple[bytes, bytes], int] = {}
-    for at, words in enumerate(commands):
-        if _is_publication(words):
-            parent_key = parent_key or parent.idempotency_key(b"").encode()
-            job = words[1], option_in(words, b"NAME") or b""
-            number = counts[job] = counts.get(job, -1) + 1
-            identity = uuid_of(b"follow-up", parent_key, step, *job, b"%d" % number)
-            if header not in words[3:]:
-                result[at] = [*words, b"HEADER", header, identity.encode()]
+    result, header = list(commands), IDENTITY_HEADER.encode()
+    jobs = {
+        at: (words[1], option_in(words, b"NAME") or b"")
+        for at, words in enumerate(commands)
+        if _is_publication(words)
+    }
+    if not jobs:
+        return result
+    parent_key, sizes = parent.idempotency_key(b"").encode(), Counter(jobs.values())
+    numbers: Counter[tuple[bytes, ...]] = Counter()
+    for at, job in jobs.items():
+        words = commands[at]
+        # Several jobs may come in another order next time. A single one may have a new timestamp.
+        body = words[2:3] if sizes[job] > 1 else []
+        identity = uuid_of(b"follow-up", parent_key, step, *job, b"%d" % numbers[*job, *body], *body)
+        numbers[*job, *body] += 1
+        if header not in words[3:]:
+            result[at] = [*words, b"HEADER", header, identity.encode()]
     return result
 
 

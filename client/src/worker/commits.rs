@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::answer::COMMIT_FAILED;
 use super::delivery::Delivery;
 use super::failure::may_commit_later;
-use super::identity::{IDENTITY_HEADER, of_follow_up};
+use super::identity::{FollowUp, IDENTITY_HEADER, of_follow_up};
 use super::rules::outcome::Outcome;
 use crate::clock::now;
 use crate::error::Error;
@@ -66,16 +66,26 @@ impl Delivery {
         let is_safe =
             |key: &Bytes| has_locks || transaction.watched.iter().any(|(watched, _)| watched == key);
         self.client_locks.lock().check(&transaction.commands, needed, is_safe).map_err(Outcome::Rejected)?;
-        let mut counts = HashMap::new();
+        let jobs = Vec::from_iter(transaction.commands.iter().map(|words| publication(words)));
+        let kind_of = |job: &Pub| FollowUp {
+            topic: job.topic.clone(),
+            name: job.is_name.and(job.id.clone()).unwrap_or_default(),
+            body: None,
+        };
+        let (mut sizes, mut counts) = (HashMap::new(), HashMap::new());
+        jobs.iter().flatten().for_each(|job| *sizes.entry(kind_of(job)).or_insert(0) += 1);
         let mut own_key = None;
-        for words in &mut transaction.commands {
-            let Some(job) = publication(words) else { continue };
+        for (words, job) in transaction.commands.iter_mut().zip(jobs) {
+            let Some(job) = job else { continue };
             self.check_name(&job).map_err(Outcome::Rejected)?;
-            let name = job.is_name.and(job.id).unwrap_or_default();
-            let count = counts.entry((job.topic.clone(), name.clone())).or_insert(0);
+            let mut kind = kind_of(&job);
+            // Several jobs may come in another order next time. A single one may have a new
+            // timestamp.
+            kind.body = (sizes[&kind] > 1).then(|| job.body.clone());
+            let count = counts.entry(kind.clone()).or_insert(0);
             if !job.headers.iter().flat_map(|headers| &headers.0).any(|(name, _)| name == IDENTITY_HEADER) {
                 let own_key = own_key.get_or_insert_with(|| self.idempotency_key(""));
-                let identity = of_follow_up(own_key, step, &job.topic, &name, *count);
+                let identity = of_follow_up(own_key, step, &kind, *count);
                 words.extend(["HEADER".into(), IDENTITY_HEADER.into(), identity.into()]);
             }
             *count += 1;

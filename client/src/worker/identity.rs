@@ -42,17 +42,20 @@ impl Identity {
     }
 }
 
-/// Returns the header for a job that a transaction publishes. `number` counts the earlier jobs of
-/// that transaction with this topic and name.
-pub(super) fn of_follow_up(parent_key: &str, step: &str, topic: &[u8], name: &[u8], number: u64) -> String {
-    uuid_of([
-        b"follow-up",
-        parent_key.as_bytes(),
-        step.as_bytes(),
-        topic,
-        name,
-        number.to_string().as_bytes(),
-    ])
+/// Returns the header for a job that a transaction publishes. It has a `body` if that transaction
+/// has several jobs with this topic and name. `number` counts the earlier ones that are equal.
+pub(super) fn of_follow_up(parent_key: &str, step: &str, job: &FollowUp, number: u64) -> String {
+    let number = number.to_string();
+    let parts =
+        [b"follow-up", parent_key.as_bytes(), step.as_bytes(), &job.topic, &job.name, number.as_bytes()];
+    uuid_of(parts.into_iter().chain(job.body.as_deref()))
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct FollowUp {
+    pub(super) topic: Bytes,
+    pub(super) name: Bytes,
+    pub(super) body: Option<Bytes>,
 }
 
 fn uuid_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
@@ -94,7 +97,10 @@ mod tests {
             let [key, step, topic, name] =
                 ["parent_key", "step", "follow_up_topic", "name"].map(|name| case[name].as_str().unwrap());
             let number = case["number"].as_u64().unwrap();
-            assert_eq!(of_follow_up(key, step, topic.as_bytes(), name.as_bytes(), number), case["identity"]);
+            let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+            let job =
+                FollowUp { topic: bytes(topic), name: bytes(name), body: case["body"].as_str().map(bytes) };
+            assert_eq!(of_follow_up(key, step, &job, number), case["identity"]);
         }
     }
 

@@ -96,13 +96,20 @@ class Mistakes(Stage):
     def test_follow_up_jobs_get_their_idempotency_keys_from_their_parent(self) -> None:
         orders, payments = self.topics(2, "{one}")
         pay = f"next {payments} - pass"
-        self.submit(orders, f"{pay} ; step early {pay} ; next {payments} fee pass ; {pay}")
+        self.submit(orders, f"{pay} ; step early {pay} ; next {payments} fee pass ; {pay} 2 ; {pay}")
         app = self.start(orders, payments, until_empty=True)
         self.assertIsNone(app.exit_error())
         (order,) = app.events("began", topic=orders)
         identities = [
-            uuid_of("follow-up", order["key"], step, payments, name, number)
-            for step, name, number in [("", "", 0), ("early", "", 0), ("", "fee", 0), ("", "", 1)]
+            uuid_of("follow-up", order["key"], step, payments, *parts)
+            for step, *parts in [
+                ("early", "", 0),
+                ("", "fee", 0),
+                # The positions of these do not count, because their order may change.
+                ("", "", 0, '"pass"'),
+                ("", "", 0, '"pass 2"'),
+                ("", "", 1, '"pass"'),
+            ]
         ]
         self.assertCountEqual(
             [it["key"] for it in app.events("began", topic=payments)],

@@ -81,7 +81,11 @@ export class Committer {
       await hooks.around(transaction.publications, async (rewrite) => {
         const attempt = (commands: Word[][]): Promise<RawReply> => {
           // The ACK aborts a repetition, so this needs no session. It also makes the commit strict.
-          const request = transaction.request("repeat", commands, withIdentities(lease, "", rewrite));
+          const request = transaction.request(
+            "repeat",
+            commands,
+            withIdentities(lease, "", transaction.commands, rewrite),
+          );
           attempts.push(request);
           if (mayShare && attempts.length === 1) return this.#batches.send(request, commands);
           return this.#send(request);

@@ -179,7 +179,12 @@ export class StepStore {
       await this.#worker.hooks.around(transaction.publications, async (rewrite) => {
         const last = [["QSTEP", ...this.#deliveryWords(), name, stored], ...ofLocks];
         const request = (): Request =>
-          transaction.request("repeat", last, withIdentities(this.#lease, name, rewrite), true);
+          transaction.request(
+            "repeat",
+            last,
+            withIdentities(this.#lease, name, transaction.commands, rewrite),
+            true,
+          );
         execReplies(await this.#delivery.write(request), true);
       });
       locks?.onCommit(ofLocks.length);
