@@ -187,7 +187,8 @@ func (c *Client) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 		return nil, err
 	}
 	l := &Lock{claim: claim{q.name, q.Owner}, token: token, endsWithJob: q.endsWithJob}
-	if q.taker != nil {
+	// A semaphore admits several writers, so no update relies on it.
+	if q.taker != nil && q.Slots <= 1 {
 		locksOfHandlers.Store(l, q.taker)
 	}
 	l.lease = lease{client: c, ttl: q.TTL, trusted: q.TTL / 10 * 9, lost: ErrLockLost}

@@ -19,12 +19,17 @@ func TestALockOfTheClientGuardsTheTransactionOrTheJobDies(t *testing.T) {
 	q, _ := onSharedNode(t)
 	for kind, isMistake := range map[string]bool{
 		"own context": true, "other context": true, "other goroutine": false, "around the run": false, "around a step": false,
-		"only the read": true, "read again": false,
+		"only the read": true, "read again": false, "semaphore": false,
 	} {
 		name := newTopic(t)
 		topic := quorate.NewTopic[int](q, name)
 		must(topic.Publish(ctx, 1, nil))
 		take := func(ctx context.Context) *quorate.Lock { return must(q.Lock(ctx, name, nil)) }
+		if kind == "semaphore" {
+			take = func(ctx context.Context) *quorate.Lock {
+				return must(q.Lock(ctx, name, &quorate.LockOptions{Slots: 3}))
+			}
+		}
 		if kind == "around the run" {
 			defer take(ctx).Unlock(ctx)
 		}
@@ -34,7 +39,7 @@ func TestALockOfTheClientGuardsTheTransactionOrTheJobDies(t *testing.T) {
 				return nil, nil
 			}
 			switch kind {
-			case "own context":
+			case "own context", "semaphore":
 				defer take(ofJob).Unlock(ctx)
 			case "other context":
 				defer take(ctx).Unlock(ctx)
@@ -158,12 +163,13 @@ func TestTheIdentitiesOfFollowUpJobs(t *testing.T) {
 			FollowUpTopic                      string `json:"follow_up_topic"`
 			Topic, Group, Step, Name, Identity string
 			Number                             int
+			Body                               string
 		}
 	}
 	is(t, json.Unmarshal(must(os.ReadFile("../../tests/data/follow_up_identities.json")), &vectors), nil)
 	equal(t, len(vectors.Cases) > 0, true)
 	for _, it := range vectors.Cases {
 		parent := quorate.JobWith(it.Salt, it.Topic, it.Group, it.FirstID)
-		equal(t, parent.FollowUpIdentity(it.Step, it.FollowUpTopic, it.Name, it.Number), it.Identity)
+		equal(t, parent.FollowUpIdentity(it.Step, it.FollowUpTopic, it.Name, it.Number, strings.Fields(it.Body)...), it.Identity)
 	}
 }

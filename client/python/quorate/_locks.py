@@ -111,7 +111,9 @@ class AsyncLock:
             if not await requester.acquire(until):
                 self._acquiring_pid = None
                 return False
-            if self._terms.job is None and (job := current_job.get()):
+            # A semaphore admits several writers, so no update relies on it.
+            is_semaphore = self._terms.mode[1:] not in ([], [b"1"])
+            if self._terms.job is None and not is_semaphore and (job := current_job.get()):
                 self._mistakes = job.mistakes
                 self._mistakes.note_lock(self, self._terms.name)
         except BaseException:

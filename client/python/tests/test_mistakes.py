@@ -156,6 +156,26 @@ class ClientLockTest(MistakeTest):
         self.assert_dead(handles, "use job.lock")
         self.assertIsNone(self.q.get(self.name))
 
+    def test_a_semaphore_around_the_transaction_does_no_harm(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            with self.q.lock(self.name, slots=3):
+                job.transaction.increment(self.name)
+            return job.transaction
+
+        self.q.publish(self.name, "")
+        worker.run_until_empty()
+        self.assertEqual(self.q.get(self.name), b"1")
+
+    def test_a_returned_error_or_transaction_makes_a_dead_letter(self) -> None:
+        for value, advice in (quorate.Postpone(1), "raise it"), (quorate.Transaction(), "job.transaction"):
+            job_id = self.q.publish(self.name, "")
+            with self.assertLogs("quorate", "ERROR"):
+                self.q.worker(self.name)(lambda job, value=value: value).run_until_empty()
+            info = self.q.job(self.name, job_id).info()
+            self.assertEqual(info.state, "dead")
+            self.assertIn(advice, info.reason)
+
     def test_locks_that_protect_what_they_should_do_no_harm(self) -> None:
         @self.q.worker(self.name)
         def worker(job):

@@ -146,7 +146,9 @@ export class LockTable {
   async acquire(claim: Claim): Promise<LockLease | undefined> {
     const until = now() + claim.wait;
     const deadline = until + (claim.timeout ?? this.#transport.timeout);
-    const caller = claim.purpose === "plain" ? currentCaller() : undefined;
+    // A semaphore admits several writers, so no update relies on it.
+    const isSemaphore = Number(claim.mode[1]) > 1;
+    const caller = claim.purpose === "plain" && !isSemaphore ? currentCaller() : undefined;
     this.#transport.hold();
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);

@@ -26,6 +26,24 @@ for (const [way, publish] of Object.entries(PUBLICATIONS)) {
   });
 }
 
+nodeTest("a semaphore around the transaction does no harm", async ({ q, name }) => {
+  await q.publish(name, "");
+  const handler = (job) => q.withLock(name, () => job.transaction.increment(name), { slots: 3 });
+  await q.worker(name, handler).runUntilEmpty();
+  assert.equal(await q.get(name), "1");
+});
+
+nodeTest("a returned error or transaction makes a dead letter", async ({ q, name }) => {
+  for (const [value, reason] of [
+    [new Reject("no"), /throw it/],
+    [new Transaction(), /use job\.transaction/],
+  ]) {
+    const id = await q.publish(name, "");
+    await q.worker(name, () => value).runUntilEmpty();
+    await assert.rejects(q.job(name, id).result(), { reason });
+  }
+});
+
 nodeTest("a dead letter that publishes its own name stays", async ({ q, name, warnings, stored }) => {
   await q.publish(name, "", name7);
   await q.worker(name, () => Promise.reject(new Reject("no"))).runUntilEmpty();

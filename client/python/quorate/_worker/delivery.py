@@ -48,7 +48,7 @@ from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_reje
 from .lease import JobLease
 from .lock_waits import LockWait
 from .locks import JobLocks
-from .mistakes import Mistakes, current_job
+from .mistakes import Mistakes, current_job, fault_of_returned
 from .progress import Progress
 from .results import Result, result_of
 from .rules.decision import Decision
@@ -417,6 +417,8 @@ class Delivery:
             return
         if value is not None and isinstance(value, (CoroutineType, GeneratorType, AsyncGeneratorType)):
             raise _error_for_unrun(value, client.is_blocking)
+        if value is not None and (fault := fault_of_returned(value, self.transaction)):
+            raise library_rejection(fault)
         if self._steps and not self._decision.outcome:
             await self._steps.before_return()
         may_have_result = task or handler.results_in_history or row["headers"] or "parent" in row

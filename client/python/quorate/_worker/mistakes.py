@@ -91,6 +91,15 @@ class Mistakes:
             raise self._reject(_OWN_NAME % shown(own))
 
 
+def fault_of_returned(value: object, own: Transaction) -> str | None:
+    """Finds a value that the handler has meant to take effect."""
+    if isinstance(value, BaseException):
+        return f"the handler has returned {value!r}; raise it instead"
+    if isinstance(value, Transaction) and value is not own:
+        return "the handler has returned a transaction, which nothing would commit; use job.transaction"
+    return None
+
+
 class CurrentJob(Protocol):
     @property
     def mistakes(self) -> Mistakes: ...

@@ -483,6 +483,13 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (value && types.isGeneratorObject(value)) {
       throw new UsageError("the handler has returned a generator, which nothing would run; iterate over it");
     }
+    if (value instanceof Error)
+      throw libraryReject(`the handler has returned ${String(value)}; throw it instead`);
+    if (value instanceof Transaction && value !== this.#transaction) {
+      throw libraryReject(
+        "the handler has returned a transaction, which nothing would commit; use job.transaction",
+      );
+    }
   }
 
   async #commit(isOverdue: boolean, commit?: Commit): Promise<Outcome> {
