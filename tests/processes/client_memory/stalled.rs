@@ -92,7 +92,7 @@ impl FilledNode {
             assert!(self.resident_bytes() < 128 * MIB, "the node has exceeded its limit");
             self.write();
             assert_eq!(self.metric(DROPPED_EVENTS), 0, "{}", self.cluster.log(1));
-            // The last subscriber can reach the limit of one connection first, which is not counted.
+            // The last subscriber can first reach its own limit, which is not counted.
             let overflowed = self.cluster.log(1).matches("does not read its replies or messages\n").count();
             (self.metric(CLOSED_CLIENTS) + overflowed >= count).then_some(())
         });

@@ -25,7 +25,7 @@ impl Value {
 
     /// Groups the elements of a map, in which names and values alternate.
     pub(super) fn fields(elements: &[Self]) -> Vec<(String, Self)> {
-        elements.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].clone())).collect()
+        elements.as_chunks::<2>().0.iter().map(|pair| (pair[0].text(), pair[1].clone())).collect()
     }
 
     pub(super) fn elements(&self) -> &[Self] {
