@@ -89,8 +89,8 @@ nodeTest("each failure has a reason", async ({ q, name }) => {
     [fail(Object.defineProperty(new Error(), "message", { get: assert.fail })), /cannot be shown/],
     [() => [NaN], /^the result .* NaN$/],
     [() => 1n, /^the result .*BigInt/],
-    [() => Buffer.alloc(8 << 20), /^the result.* too large/],
-    [() => Buffer.alloc(9 << 20), /^the result.* too large/],
+    [() => Buffer.alloc(8 << 20), /^the commit .* too large/],
+    [() => Buffer.alloc(9 << 20), /^the commit .* too large/],
   ];
   await q.configureTopic(name, { maxFailures: 1 });
   const worker = q.worker(name, (job) => cases[job.data][0](), json);
