@@ -81,7 +81,11 @@ fn a_snapshot_has_no_key_whose_removal_still_waits_for_a_slow_disk() {
     let id = cluster.submit_next(1, vec![set("kept", "STAYS"), op("SET mortal GONE PX 200")]);
     cluster.run_until("the writes", |cluster| cluster.answer(1, id + 1).is_some());
     cluster.suspended_commits.insert(NodeId(1));
-    cluster.run(12);
+    // Requests keep the leader from putting the removal off.
+    for _ in 0..12 {
+        cluster.submit_next(1, vec![op("DBSIZE")]);
+        cluster.run(1);
+    }
     let id = cluster.submit_to_node(1, NodeCommand::Snapshot);
     cluster.run(2);
     cluster.resume_commits();
