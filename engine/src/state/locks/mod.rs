@@ -775,7 +775,9 @@ impl Part for Locks {
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::LockHolds => take_row(input).map(|(key, hold): (Key, _)| {
-                let before = self.counts(&key.0);
+                // Rows come in order, so most names need no search.
+                let is_new = self.holds.range(..).next_back().is_none_or(|(last, _)| last.0 < key.0);
+                let before = if is_new { self.counts_with(&key.0, || false) } else { self.counts(&key.0) };
                 self.insert_hold(key, hold, before);
             }),
             TableId::LockWaits => take_row(input).map(|(key, wait)| self.insert_wait(key, wait)),
