@@ -8,6 +8,7 @@ from typing import Any, get_args, get_origin
 
 import pdoc
 import quorate
+import quorate._tasks.job
 
 
 def blocking(result: Any) -> Any:
@@ -43,6 +44,8 @@ def correct_blocking_methods() -> None:
 
 def show_members_of_task_jobs() -> None:
     """pdoc would leave out what these classes inherit, because their base is not public."""
+    # Their module imports these only for type checkers, but pdoc evaluates the annotations.
+    vars(quorate._tasks.job).update(Client=quorate.Client, AsyncClient=quorate.AsyncClient)
     for name in "TaskJob", "AsyncTaskJob":
         kind = pdoc.doc.Module.from_name("quorate").members[name]
         assert isinstance(kind, pdoc.doc.Class)
