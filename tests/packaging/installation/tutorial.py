@@ -108,7 +108,8 @@ class Terminal:
             self.start(command)
             output, code = self.read_to_prompt()
             if re.fullmatch(pattern_of(shown), masked(output)):
-                assert (code != 0) == shown.startswith("quorate: "), f"{command} exits with {code}"
+                shows_error = any(line.startswith("quorate: ") for line in shown.splitlines())
+                assert (code != 0) == shows_error, f"{command} exits with {code}"
                 print(output.replace("\r", ""), end="")
                 return
             may_repeat = REPEATABLE.match(command) and time.monotonic() < deadline
