@@ -1,6 +1,7 @@
 //! Formats names, texts, numbers and durations for tables.
 
 use quorate_client::reply::Reply;
+use quorate_inspection::is_printable;
 use quorate_protocol::backup::format_utc;
 
 use crate::fields::field;
@@ -50,12 +51,6 @@ fn escaped(bytes: &[u8], special: &[char]) -> String {
         text += &hex(chunk.invalid());
     }
     text
-}
-
-/// The standard library has the table, but shows it only in `escape_debug`. That escapes a
-/// combining mark only at the start of a text.
-pub(crate) fn is_printable(character: char) -> bool {
-    matches!(character, ' '..='~') || format!("a{character}").escape_debug().count() == 2
 }
 
 pub(crate) fn number(number: Option<u64>) -> String {
