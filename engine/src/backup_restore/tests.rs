@@ -230,6 +230,7 @@ fn restored(old: State, index: Index, nodes: &[u64]) -> (Header, State) {
 fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let (mut old, ids) = full();
     old.apply(None, Work::SetClocks((5, Some(6))));
+    old.apply(None, Work::PauseEvents(true));
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
     // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629,

@@ -310,10 +310,16 @@ mod tests {
 
     #[test]
     fn many_similar_warnings_are_counted() {
-        let warnings = (0..6).map(|shard| Reply::text(format!("shard {shard} does not fit")));
-        let fields = vec![(Reply::text("capacity_warnings"), Reply::Array(warnings.collect()))];
-        let none = || Reply::Array(Vec::new());
-        let state = ClusterState::new(Reply::Map(fields), none(), none(), None);
+        let map = |fields: [(&str, Reply); 2]| {
+            Reply::Map(fields.map(|(name, value)| (Reply::text(name.to_owned()), value)).into())
+        };
+        let warnings = (0..6).map(|shard| {
+            let text = Reply::text(format!("shard {shard} does not fit"));
+            map([("cause", Reply::text("capacity")), ("text", text)])
+        });
+        let member = map([("node", Reply::Int(1)), ("warnings", Reply::Array(warnings.collect()))]);
+        let (members, shards) = (Reply::Array(vec![member]), Reply::Array(Vec::new()));
+        let state = ClusterState::new(Reply::Map(Vec::new()), members, shards, None);
         let problems = state.problems();
         let last = problems.last().and_then(|problem| problem.text.parts.last()).expect("a problem");
         assert_eq!((problems.len(), &last.text[..]), (4, &b" Not listed: 2 more capacity warnings."[..]));

@@ -18,8 +18,8 @@ const SHARES: [(ReserveShare, i64, i64); 9] = [
     (ReserveShare::DeliveredJob, 7, 35),
     (ReserveShare::Result, 8, 40),
     (ReserveShare::FavoredJob, 10, 50),
-    (ReserveShare::OldestJob, 13, 60),
-    (ReserveShare::Bystander, 15, 70),
+    (ReserveShare::OldestJob, 12, 60),
+    (ReserveShare::Bystander, 16, 70),
 ];
 
 fn set(bytes: i64) -> Need {

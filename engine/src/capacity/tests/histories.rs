@@ -67,7 +67,7 @@ fn events_pause_at_the_end_of_either_reserve() {
             let histories = Histories { disk_spare_bytes, ..Histories::default() };
             pauses_events(&shard(&ShardResources { histories, ..machine.nodes(memory_bytes) }, [0; 3]))
         };
-        let edge = -machine.reserve / 32 * 15;
+        let edge = -machine.reserve / 2;
         assert_eq!(
             [pauses(edge + 1, 1 - 70 * MIB), pauses(edge, GIB), pauses(MIB, -70 * MIB)],
             [false, true, true]
