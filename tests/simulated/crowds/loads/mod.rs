@@ -18,7 +18,8 @@ use fills::{EVENTS, Fill, Growth, growth};
 
 const PIECE_BYTES: usize = 1 << 20;
 /// Ten times the rows may cost this many times the work, because their trees are deeper.
-const GROWTH_MAX: u64 = 13;
+/// Pure n log n gives 12.9 at the default sizes, and the fill of the nodes varies.
+const GROWTH_MAX: u64 = 14;
 /// A load may take 10 s for each GiB of memory.
 const BLOCKS_PER_KIB_MAX: u64 = (10_000_000 * BLOCKS_PER_US) >> 20;
 /// A message in a file takes hardly any memory, but a start decodes it.
