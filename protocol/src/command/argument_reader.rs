@@ -17,6 +17,9 @@ use crate::reply::{Code, Failure};
 /// Words that people write behind a time.
 const TIME_UNITS: [&str; 9] = ["ms", "s", "sec", "seconds", "m", "min", "minutes", "h", "hours"];
 
+/// The units that may follow the digits of a duration, and their milliseconds.
+const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+
 /// The maximum number of names in COMMAND DOCS and COMMAND INFO, and of patterns in CONFIG GET.
 pub(super) const LOOKUPS_MAX: usize = 10_000;
 /// The maximum number of arguments of INFO, CONFIG SET and CLIENT TRACKING, which may repeat them.
@@ -205,9 +208,27 @@ impl<'a> Words<'a> {
         self.millis_up_to(what, low, DELAY_MAX)
     }
 
+    /// Like `long_millis`, but a number without a unit is an error.
+    #[allow(dead_code, reason = "RATELIMIT will call it")]
+    pub(super) fn millis_with_unit(&mut self, name: &str, min: u64) -> Result<u64, Failure> {
+        if let Some(word) = self.rest.first().filter(|word| integer(word).is_some_and(|number| number > 0)) {
+            let number = shown(word);
+            let text = format!("{name} needs a unit, as in {number}s; the units are ms, s, m, h and d");
+            return Err(failure(Code::Err, text));
+        }
+        self.long_millis(name, min)
+    }
+
     fn millis_up_to(&mut self, what: &str, low: u64, high: u64) -> Result<u64, Failure> {
-        let number = self.number(what, low, high);
-        number.map_err(|error| with_advice(error, "the unit is milliseconds, as in 30000 for 30 s"))
+        let word = self.borrow_next()?;
+        duration_ms(word).filter(|ms| (low..=high).contains(ms)).ok_or_else(|| {
+            let text = format!(
+                "{what} must be a number from {low} to {high}, not {}; the unit is milliseconds, unless you \
+                 write one as in 500ms, 30s, 5m, 2h or 7d",
+                shown(word)
+            );
+            failure(Code::Err, text)
+        })
     }
 
     pub(super) fn count(&mut self, what: &str, high: u32) -> Result<u32, Failure> {
@@ -230,7 +251,7 @@ impl<'a> Words<'a> {
         let Some(at) = known.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
             let is_unit = TIME_UNITS.iter().any(|unit| word.eq_ignore_ascii_case(unit.as_bytes()));
             let advice = match self.name {
-                _ if is_unit && *seen != 0 => "; a time is a number without a unit",
+                _ if is_unit && *seen != 0 => "; write a time and its unit as one word, as in 30s",
                 "PUB" if *seen == 0 => "; quote the message if it has spaces",
                 "SET" if *seen == 0 => "; quote the value if it has spaces",
                 _ => "",
@@ -281,6 +302,15 @@ pub(super) fn integer(word: &[u8]) -> Option<i64> {
         );
     }
     core::str::from_utf8(word).ok()?.parse().ok().filter(|_| !word.starts_with(b"+"))
+}
+
+/// Parses a duration: a whole number of milliseconds, or a whole number with one of the `UNITS`.
+fn duration_ms(word: &[u8]) -> Option<u64> {
+    let (digits, unit_ms) = UNITS
+        .iter()
+        .find_map(|(unit, ms)| Some((word.strip_suffix(unit.as_bytes())?, *ms)))
+        .unwrap_or((word, 1));
+    u64::try_from(integer(digits)?).ok()?.checked_mul(unit_ms)
 }
 
 pub(super) fn failure(code: Code, text: impl Into<String>) -> Failure {
