@@ -16,7 +16,7 @@ use crate::decode::{Fields, list, number, optional};
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::locks::{Holder, Lock, holder};
-use crate::observer::Observer;
+use crate::observer::{Observer, Update};
 use crate::rejoin::keep_listed;
 
 /// The leader of an election, or a member of a service.
@@ -123,14 +123,18 @@ impl Client {
     /// # }
     /// ```
     pub fn follow_leader(&self, name: impl Into<Bytes>) -> Observer<Option<Participant>> {
-        Observer::new(self, "LOCKINFO", name.into(), |reply| {
-            participants(reply, false).map(|(mut leaders, revision)| (leaders.pop(), revision))
+        Observer::new(self, "LOCKINFO", name.into(), |known, reply| {
+            let (mut leaders, revision) = participants(reply, false)?;
+            Ok(Update::replace(known, leaders.pop(), revision))
         })
     }
 
     /// Follows the members of a service: the oldest first, and at most 1,000.
     pub fn follow_members(&self, name: impl Into<Bytes>) -> Observer<Vec<Participant>> {
-        Observer::new(self, "LOCKINFO", name.into(), |reply| participants(reply, true))
+        Observer::new(self, "LOCKINFO", name.into(), |known, reply| {
+            let (members, revision) = participants(reply, true)?;
+            Ok(Update::replace(known, members, revision))
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_protocol::reply::Reply;
 use crate::client::Client;
 use crate::decode::{bytes, int, number, optional, unexpected};
 use crate::error::Error;
-use crate::observer::Observer;
+use crate::observer::{Observer, Update};
 use crate::transport::RetryPolicy;
 
 /// A hash at one moment.
@@ -30,7 +30,7 @@ impl VersionedHash {
     }
 }
 
-fn fields(reply: Reply) -> Result<BTreeMap<Bytes, Bytes>, Error> {
+pub(crate) fn fields(reply: Reply) -> Result<BTreeMap<Bytes, Bytes>, Error> {
     let Reply::Map(pairs) = reply else { return Err(unexpected(reply)) };
     pairs.into_iter().map(|(field, value)| Ok((bytes(field)?, bytes(value)?))).collect()
 }
@@ -137,10 +137,10 @@ impl Client {
     /// # }
     /// ```
     pub fn follow_hash(&self, key: impl Into<Bytes>) -> Observer<VersionedHash> {
-        Observer::new(self, "HGETV", key.into(), |reply| {
+        Observer::new(self, "HGETV", key.into(), |known, reply| {
             let hash = versioned(reply)?;
             let version = hash.version;
-            Ok((hash, version))
+            Ok(Update::replace(known, hash, version))
         })
     }
 }

@@ -130,7 +130,9 @@ mod mistakes;
 mod observer;
 mod options;
 mod polling;
+mod prefixes;
 mod queues;
+mod rate_limits;
 mod raw_command;
 mod rejoin;
 mod renewed_subscription;
@@ -162,11 +164,13 @@ pub use lost_locks::{LostLock, LostLocks};
 pub use message::{DeadLetter, Message, OnExpiry};
 pub use observer::Observer;
 pub use options::Options;
+pub use prefixes::PrefixView;
 pub use queues::{
     Fetch, GroupInfo, Nack, Origin, Publication, Publish, StoredMessage, TopicInfo, TopicSettings,
 };
 pub use quorate_protocol::cause::Cause;
 pub use quorate_protocol::reply::{self, Code};
+pub use rate_limits::{Rate, RateDecision};
 pub use single_node::Node;
 pub use subscription::{Subscribe, Subscription};
 pub use topic_flow::{GroupFlow, TopicFlow};
