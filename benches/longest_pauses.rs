@@ -219,6 +219,7 @@ fn disconnect() -> Turns {
             mode: LockMode::Exclusive,
             notify: false,
             standby: false,
+            within: Vec::new(),
         })
     };
     bench.run_all(0..many, lock);

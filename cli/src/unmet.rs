@@ -57,7 +57,7 @@ fn is_unwritten(set: &Set, reply: &Reply) -> bool {
     let old = if let Reply::Bulk(old) = reply { Some(old) } else { None };
     match &set.when {
         _ if !set.get => *reply != Reply::OK,
-        When::Absent | When::Version(0) => old.is_some(),
+        When::Absent | When::Version(0) | When::Ticket(_) => old.is_some(),
         When::Always => false,
         When::Present | When::Version(_) => old.is_none(),
         When::Equal(value) => old != Some(value),

@@ -234,6 +234,14 @@ bugs! {
     /// A lock request is accepted although it causes a deadlock: its owner and other owners then
     /// wait for each other.
     DeadlockIgnored,
+    /// The search for deadlocks ignores the option WITHIN.
+    OuterLocksIgnored,
+    /// The search for deadlocks takes the outer locks of a request for held, although they are not.
+    OuterTokensIgnored,
+    /// A LOCK without OWNER gets the token that its connection holds already.
+    RepeatedLockGranted,
+    /// A RENEW without TTL extends each lease by the default.
+    OwnLeaseForgotten,
     /// A write with a fencing token takes effect even if the token is stale.
     FenceIgnored,
 
@@ -619,6 +627,8 @@ bugs! {
     WriteNoticeMissed,
     /// GETV FILL asks every client that misses a key to compute its value, not only the first one.
     AllClientsFill,
+    /// A write that finds no key leaves the ticket of its fill valid.
+    TicketSurvivesDelete,
     /// GETV AFTER continues to wait when its key expires.
     ExpiryWakesNoReader,
     /// LOCKINFO AFTER continues to wait when a holder leaves.

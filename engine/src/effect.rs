@@ -88,7 +88,7 @@ pub enum RequestKind {
     /// End the wait of the request with this number; `None` if it is answered. The reply is OK.
     Cancel(Option<u64>),
     /// Return the turn of this connection to fill a key. The reply is OK.
-    CancelFill(Bytes),
+    CancelFill { key: Bytes, has_failed: bool },
     /// Stands for a command to this shard that was refused elsewhere, such as a script. Later
     /// requests fail as if the shard had refused this one. The reply is OK.
     Refused(ShardId),

@@ -108,6 +108,7 @@ fn a_lock_that_must_wait_shares_the_log_entry_of_the_next_command() {
             wait: 60_000,
             notify: false,
             standby: false,
+            within: Vec::new(),
         })
     };
     let log_length =
@@ -164,6 +165,7 @@ fn a_connection_that_ends_frees_its_lock_for_the_next_waiter() {
             wait,
             notify: false,
             standby: false,
+            within: Vec::new(),
         })
     };
     cluster.submit(1, 1, [lock(0)].into());

@@ -197,6 +197,7 @@ fn the_leader_limits_the_locks_that_pending_keepalives_extend() {
             wait: 0,
             notify: false,
             standby: false,
+            within: Vec::new(),
         };
         Request { id, kind: RequestKind::from(Op::Lock(lock)), client: None, after: None }
     };

@@ -67,6 +67,8 @@ causes! {
     NodeSessionEnded = "node_session_ended",
     /// The node does not know the command, or its arguments are wrong.
     BadSyntax = "bad_syntax",
+    /// Two clients in a row could not compute the value for which GETV FILL has waited.
+    FillFailed = "fill_failed",
 }
 
 /// An error has this cause if it has one of the codes, and its text begins with one of the
@@ -108,6 +110,7 @@ pub const RULES: &[Rule] = &[
     (Cause::NoLeader, &[Loading], &["not ready: this node reaches no leader"]),
     (Cause::NoLeader, &[ClusterDown], &["no leader", "shard * has no leader"]),
     (Cause::NodeSessionEnded, &[Err], &["the session of this connection's node has ended"]),
+    (Cause::FillFailed, &[Err], &["the value could not be computed"]),
     (Cause::SessionsFull, &[Err, Busy], &["#* client sessions are open"]),
     (
         Cause::BadSyntax,

@@ -204,6 +204,16 @@ pub enum LevelChange {
     CrashesSlowGroups,
     /// A NACK without a delay waits from the second failure on. A topic remembers BACKOFF 0.
     NacksBackOff,
+    /// A LOCK without OWNER is an error if its connection holds the lock, except for an upgrade.
+    RepeatedLocksRefused,
+    /// A holder stores the length of its lease, by which a RENEW without TTL extends it.
+    OwnLeasesRenewed,
+    /// LOCK has the option WITHIN, which the search for deadlocks follows.
+    NestedLocksSearched,
+    /// Holders with different numbers of slots share a semaphore.
+    SlotsMixed,
+    /// GETV FILL and SET have the option TICKET, and CANCEL FILL has FAILED (`Work::FailFill`).
+    FillTickets,
 }
 
 impl LevelChange {
@@ -282,6 +292,11 @@ impl LevelChange {
             | Self::StopsExcused
             | Self::CrashesSlowGroups
             | Self::NacksBackOff
+            | Self::RepeatedLocksRefused
+            | Self::OwnLeasesRenewed
+            | Self::NestedLocksSearched
+            | Self::SlotsMixed
+            | Self::FillTickets
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

@@ -180,6 +180,8 @@ pub const LOCK_HOLDERS_MAX: usize = 4096;
 /// The maximum number of slots of a lock (LOCK SLOTS). Each slot can have one owner.
 pub const LOCK_SLOTS_MAX: u32 = 4096;
 const _: () = assert!(LOCK_SLOTS_MAX as usize <= LOCK_HOLDERS_MAX, "all slots can be held");
+/// The maximum number of outer locks that one LOCK names with WITHIN.
+pub const LOCK_WITHIN_MAX: usize = 16;
 /// The maximum number of locks that one KEEPALIVE extends in a shard. This limits the time for
 /// which the command delays others.
 pub const KEEPALIVE_LOCKS_MAX: usize = 4096;
@@ -375,6 +377,8 @@ pub const FILL_WAITERS_MAX: usize = 4096;
 /// clients have written these keys. The same limit applies to the number of these keys. Further
 /// GETV FILL requests get the error `-BUSY`.
 pub const FILLS_MAX: usize = 65_536;
+/// The highest ticket of a fill. A double holds each ticket exactly.
+pub const TICKET_MAX: u64 = (1 << 53) - 1;
 /// The maximum number of GETV and LOCKINFO requests with AFTER in a shard. Further ones get the
 /// error `-BUSY`.
 pub const WAITING_READS_MAX: usize = 65_536;

@@ -258,7 +258,7 @@ impl Rights {
             | C::SessionResume(_)
             | C::SessionClose(_)
             | C::Cancel(_)
-            | C::CancelFill(_)
+            | C::CancelFill { .. }
             | C::ClientId
             | C::ClientGetName
             | C::ClientSetName(_)

@@ -178,6 +178,8 @@ wire_enum! {
         SetClocks(unix_ms: (i64, Option<i64>)) = 33,
         /// The only command of a leader's first entry. Returns OK.
         CountDowntime(counted: CountedDowntime) = 34,
+        /// Like `CancelFill`, but the sender could not compute the value.
+        FailFill(key: Bytes) = 35,
     }
 }
 
@@ -241,6 +243,7 @@ impl Work {
         match self {
             Self::Op(op) => op.level(),
             Self::SetClocks(_) | Self::CountDowntime(_) => LevelChange::DowntimeCounted.level(),
+            Self::FailFill(_) => LevelChange::FillTickets.level(),
             Self::PauseEvents(_) => LevelChange::EventsKept.level(),
             _ => FeatureLevel::FLOOR,
         }
@@ -281,7 +284,11 @@ impl Work {
     pub fn is_read(&self) -> bool {
         match self {
             Self::Op(op) => op.is_read(),
-            Self::SeeClient(_) | Self::SeeIndex | Self::CancelFill(_) | Self::SeeUsers(_) => true,
+            Self::SeeClient(_)
+            | Self::SeeIndex
+            | Self::CancelFill(_)
+            | Self::FailFill(_)
+            | Self::SeeUsers(_) => true,
             _ => false,
         }
     }

@@ -203,6 +203,7 @@ fn works() -> Vec<Work> {
         wait: 2,
         notify: false,
         standby: false,
+        within: Vec::new(),
     });
     let publish = Pub { id: Some("id".into()), start: Start::After(5), ..Pub::new("t", "body") };
     let fetch = Op::Fetch(Fetch { lease: Some(9), ..Fetch::new("t", 3) });

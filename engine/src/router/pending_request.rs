@@ -372,9 +372,10 @@ impl PendingRequest {
                 Self { parts: [Part::new(id.shard(), Work::CloseClient(id))].into(), ..base }
             }
             RequestKind::Cancel(_) | RequestKind::Refused(_) => Self { ready: Some(Reply::OK), ..base },
-            RequestKind::CancelFill(key) => {
-                let parts = [Part::new(shard_of_key(&key, shards), Work::CancelFill(key))].into();
-                Self { parts, access: Access::Read, ..base }
+            RequestKind::CancelFill { key, has_failed } => {
+                let shard = shard_of_key(&key, shards);
+                let work = if has_failed { Work::FailFill(key) } else { Work::CancelFill(key) };
+                Self { parts: [Part::new(shard, work)].into(), access: Access::Read, ..base }
             }
             RequestKind::Op(op) => Self::of_command(op, client, shards),
         }

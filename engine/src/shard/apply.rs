@@ -151,7 +151,7 @@ impl Applier<'_> {
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {
             // The leader did this when it accepted the command, but may have processed further GETV
             // FILL requests of the connection since.
-            leader.close_reads(self.now, closed, self.output);
+            leader.close_reads(self.now, closed, self.applied, self.output);
         }
         if let (Some(leader), Work::Cancel(request)) = (&mut self.leader, &logged.work) {
             leader.cancel_read(request, self.output);

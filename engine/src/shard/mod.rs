@@ -303,7 +303,7 @@ impl Shard {
         self.consensus.set_timing(timing);
         self.consensus.tick(now, beat);
         if let Some(leader) = &mut self.leader {
-            leader.tick(now, &mut self.consensus, &mut self.output);
+            leader.tick(now, &mut self.consensus, &self.applied, &mut self.output);
         }
         self.newest.tick(now, &mut self.consensus);
         let applied = self.applied.index;
@@ -334,7 +334,7 @@ impl Shard {
     /// Called when the link from a node is down, and when there is a new one.
     pub(crate) fn forget_node(&mut self, now: u64, node: NodeId) {
         if let Some(leader) = &mut self.leader {
-            leader.forget_node(now, node, &mut self.output);
+            leader.forget_node(now, node, &self.applied, &mut self.output);
         }
         self.may_have_lost_pushes = true;
         self.output.break_pushes(self.applied.index);

@@ -172,6 +172,11 @@ impl State {
         self.sessions.last_client_id()
     }
 
+    /// See `RestoreSkip::skipped_positions`.
+    pub(crate) fn skipped_positions(&self) -> u64 {
+        self.restore_skip.skipped_positions()
+    }
+
     /// Returns true if the node session of a connection has not ended.
     pub(crate) fn has_session(&self, conn: &ConnId) -> bool {
         self.sessions.is_live(conn)
@@ -498,9 +503,11 @@ impl State {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
                 life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))
             }
-            Work::SeeClient(_) | Work::SeeIndex | Work::SeeUsers(_) | Work::CancelFill(_) => {
-                Reply::error(Code::Err, "a read cannot be logged")
-            }
+            Work::SeeClient(_)
+            | Work::SeeIndex
+            | Work::SeeUsers(_)
+            | Work::CancelFill(_)
+            | Work::FailFill(_) => Reply::error(Code::Err, "a read cannot be logged"),
         };
         push_reply(out, *requester, reply);
     }

@@ -84,6 +84,12 @@ impl RestoreSkip {
         self.mark().is_due
     }
 
+    /// A number that is higher after each later restore, and 0 without one. Added to a log
+    /// position, it keeps the positions of two restores of the same backup apart.
+    pub(crate) fn skipped_positions(&self) -> u64 {
+        self.mark().skipped_ms.saturating_mul(Counter::POSITIONS.per_ms)
+    }
+
     pub(crate) fn set_due(&mut self) {
         self.rows.insert(0, Mark { is_due: true, ..self.mark() });
     }

@@ -229,7 +229,8 @@ pub(super) fn quit(_: &mut Words<'_>) -> Parsed {
 pub(super) fn cancel(words: &mut Words<'_>) -> Parsed {
     let word = words.next()?;
     if word.eq_ignore_ascii_case(b"FILL") {
-        return connection(ConnectionCommand::CancelFill(words.key()?));
+        let (key, has_failed) = (words.key()?, words.option(&["FAILED"], &mut 0)?.is_some());
+        return connection(ConnectionCommand::CancelFill { key, has_failed });
     }
     // Unlike other numbers, a correlation id may need all 64 bits.
     match std::str::from_utf8(&word[..]).ok().and_then(|digits| digits.parse().ok()) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::argument_reader::{Words, failure, job_id, shown, subcommand, unknown_subcommand, with_advice};
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use super::waiting_reads::WaitOptions;
-use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX, WATCH_MAX};
+use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, TICKET_MAX, VALUE_MAX, WATCH_MAX};
 use crate::op::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
     GetBit, GetEx, GetRange, Incr, IncrByFloat, JobRef, JobSet, KeyType, MSet, Moment, Only, Op, Rename,
@@ -32,16 +32,19 @@ pub(super) fn get(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
-    let (mut fill, mut wait, mut seen) = (None, WaitOptions::default(), 0);
-    while let Some(option) = words.option(&["FILL", "AFTER", "WAIT"], &mut seen)? {
+    let (mut fill, mut has_ticket, mut wait, mut seen) = (None, false, WaitOptions::default(), 0);
+    while let Some(option) = words.option(&["FILL", "TICKET", "AFTER", "WAIT"], &mut seen)? {
         match option {
             "FILL" => fill = Some(words.millis("FILL", 1)?),
+            "TICKET" => has_ticket = true,
             _ => wait.read(option, words)?,
         }
     }
     op(match fill {
         Some(_) if wait != WaitOptions::default() => return Err(words.syntax("FILL excludes AFTER and WAIT")),
+        Some(ms) if has_ticket => Op::FillWithTicket(FillV { key, ms }),
         Some(ms) => Op::FillV(FillV { key, ms }),
+        None if has_ticket => return Err(words.syntax("TICKET needs FILL ms")),
         None => wait.finish(&key, words)?.map_or(Op::GetV(key), Op::GetVAfter),
     })
 }
@@ -51,11 +54,13 @@ fn plain_set(key: Bytes, value: Bytes) -> Set {
 }
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
-    const OPTIONS: &[&str] =
-        &["NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", "JOB"];
+    const OPTIONS: &[&str] = &[
+        "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", "JOB",
+        "TICKET",
+    ];
     let key = words.key()?;
     let mut set = plain_set(key, words.value("value")?);
-    let (mut fence, mut job, mut seen) = (None, None, 0);
+    let (mut fence, mut job, mut ticket, mut seen) = (None, None, None, 0);
     while let Some(option) = words.option(OPTIONS, &mut seen)? {
         match option {
             "NX" | "XX" | "IFVER" | "IFEQ" | "IFNE" if set.when != When::Always => {
@@ -67,6 +72,7 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
             "XX" => set.when = When::Present,
             "IFVER" => set.when = When::Version(words.number("IFVER", 0, i64::MAX as u64)?),
             "IFEQ" | "IFNE" => set.when = comparison(words, option)?,
+            "TICKET" => ticket = Some(words.number("TICKET", 1, TICKET_MAX)?),
             "GET" => set.get = true,
             "FENCE" => {
                 let lock = words.name("lock")?;
@@ -79,6 +85,12 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
             "KEEPTTL" => set.expiry = Expiry::Keep,
             option => set.expiry = deadline(words, option)?,
         }
+    }
+    if let Some(ticket) = ticket {
+        if set.when != When::Always || set.get || fence.is_some() || job.is_some() {
+            return Err(words.syntax("TICKET excludes other conditions, GET, FENCE and JOB"));
+        }
+        set.when = When::Ticket(ticket);
     }
     if let Some(job) = job {
         if fence.is_some() || set.get || !matches!(set.expiry, Expiry::Never | Expiry::After(_)) {

@@ -6,7 +6,7 @@ use super::argument_reader::Words;
 use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
 use super::waiting_reads::WaitOptions;
-use crate::limits::{DURATION_MAX, LOCK_SLOTS_MAX, LOCK_TTL, LOCKS_COUNT, LOCKS_COUNT_MAX};
+use crate::limits::{DURATION_MAX, LOCK_SLOTS_MAX, LOCK_TTL, LOCK_WITHIN_MAX, LOCKS_COUNT, LOCKS_COUNT_MAX};
 use crate::op::{Downgrade, Fence, KeepAlive, ListLocks, Lock, LockMode, Op, Renew, Unlock};
 
 /// The default lease of a lock.
@@ -19,13 +19,21 @@ fn default_ttl(owner: Option<&Bytes>) -> u64 {
 }
 
 pub(super) fn lock(words: &mut Words<'_>) -> Parsed {
-    const OPTIONS: &[&str] = &["SHARED", "SLOTS", "OWNER", "TTL", "WAIT", "NOTIFY", "STANDBY"];
+    const OPTIONS: &[&str] = &["WITHIN", "SHARED", "SLOTS", "OWNER", "TTL", "WAIT", "NOTIFY", "STANDBY"];
     let name = words.name("lock name")?;
     if words.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"DOWNGRADE")) {
         return downgrade(words, name);
     }
-    let mut lock =
-        Lock { name, mode: LockMode::Exclusive, owner: None, ttl: 0, wait: 0, notify: false, standby: false };
+    let mut lock = Lock {
+        name,
+        mode: LockMode::Exclusive,
+        owner: None,
+        ttl: 0,
+        wait: 0,
+        notify: false,
+        standby: false,
+        within: Vec::new(),
+    };
     let mut seen = 0;
     while let Some(option) = words.option(OPTIONS, &mut seen)? {
         match option {
@@ -36,6 +44,16 @@ pub(super) fn lock(words: &mut Words<'_>) -> Parsed {
             "SLOTS" => lock.mode = LockMode::Slots(words.count("SLOTS", LOCK_SLOTS_MAX)?),
             "OWNER" => lock.owner = Some(words.name("owner")?),
             "TTL" => lock.ttl = words.millis("TTL", 1)?,
+            "WITHIN" if lock.within.len() == LOCK_WITHIN_MAX => {
+                let text =
+                    format!("WITHIN may stand at most {LOCK_WITHIN_MAX} times; name the innermost locks");
+                return Err(words.syntax(&text));
+            }
+            "WITHIN" => {
+                lock.within.push(Fence { lock: words.name("lock name")?, token: words.token()? });
+                // The first of `OPTIONS` may be repeated.
+                seen &= !1;
+            }
             "STANDBY" => lock.standby = true,
             "NOTIFY" => lock.notify = true,
             _ => lock.wait = words.millis("WAIT", 0)?,

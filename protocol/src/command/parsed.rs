@@ -131,7 +131,12 @@ pub enum ConnectionCommand {
     /// CANCEL id: ends the wait of the request with this correlation id.
     Cancel(u64),
     /// CANCEL FILL key: returns the turn to fill a key.
-    CancelFill(Bytes),
+    CancelFill {
+        /// The key.
+        key: Bytes,
+        /// `FAILED`: the value could not be computed.
+        has_failed: bool,
+    },
 }
 
 /// Output that a connection gets only if it asks, because other clients do not expect it.
@@ -295,7 +300,7 @@ impl Command {
         let selected = || database.ok_or_else(no_database);
         match self {
             Self::Op(op) if database.is_some() || op.needs_database() => return op.qualify(selected()?),
-            Self::Connection(ConnectionCommand::CancelFill(key)) => selected()?.qualify(key),
+            Self::Connection(ConnectionCommand::CancelFill { key, .. }) => selected()?.qualify(key),
             Self::Connection(ConnectionCommand::Watch(keys))
             | Self::Script(ScriptCommand::Run(Eval { keys, .. })) => {
                 let database = selected()?;

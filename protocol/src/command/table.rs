@@ -254,9 +254,10 @@ pub static TABLE: &[Spec] = &[
         "Shows which nodes cache a key.",
         "a map: key, shard, home (the shard's leader), version, holders (node and state: S shared, E exclusive, M modified)",
         "O(log n)"),
-    row!(134 "CANCEL" -2 FAST, NONE, Connection, Never, connection::cancel, "CANCEL id | FILL key",
+    row!(134 "CANCEL" -2 FAST, NONE, Connection, Never, connection::cancel, "CANCEL id | FILL key [FAILED]",
         "Cancels the waiting LOCK, FETCH, GETV, HGETV, LOCKINFO or QGET with this correlation id (binary protocol). That \
-        request gets nil, or its result if it took effect first. FILL gives up the connection's turn to fill a key.",
+        request gets nil, or its result if it took effect first. FILL gives up the connection's turn to fill a key. \
+        FAILED says that the value could not be computed; the second failure in a row ends the waits with TICKET.",
         "OK", "O(waiting requests of the connection)"),
     row!(71 "CLIENT" -2 FAST, NONE, Connection, Idempotent, connection::client,
         "CLIENT ID | GETNAME | SETNAME name | SETINFO LIB-NAME|LIB-VER value | INFO | LIST | \
@@ -347,10 +348,10 @@ pub static TABLE: &[Spec] = &[
         "Returns a substring. Negative positions count from the end.", "the bytes, possibly empty", "O(log n)"),
     row!(55 "GETSET" 3 WRITE, ONE, Keys, No, keys::get_set, "GETSET key value",
         "Same as SET with GET.", "the old value or nil", "O(log n)"),
-    row!(56 "GETV" -2 READ, ONE, Keys, Read, keys::get_v, "GETV key [FILL ms | AFTER version WAIT ms]",
+    row!(56 "GETV" -2 READ, ONE, Keys, Read, keys::get_v, "GETV key [FILL ms [TICKET] | AFTER version WAIT ms]",
         "Returns a key's value and version, for SET IFVER. With FILL, only one client that misses the key gets lead 1, and \
-        the others wait for the value. It must write the key with IFVER 0 within ms, or the next client gets lead 1. AFTER \
-        waits up to ms for a different version.",
+        the others wait for the value. It must write the key within ms, or the next client gets the lead. With TICKET, \
+        lead is a ticket for SET, which a DEL revokes. AFTER waits up to ms for a different version.",
         "`[value, version, lead]`; nil and version 0 for a missing key", "O(log n)"),
     row!(25 "GROUPADD" -3 WRITE, ONE, Queues, Idempotent, queues::group_add, "GROUPADD topic group [FROM START|NOW]",
         "Adds a consumer group, which gets every new message of the topic. FROM START includes existing messages. An existing \
@@ -419,10 +420,12 @@ pub static TABLE: &[Spec] = &[
     row!(66 "LEADER" 1 FAST, NONE, Cluster, Read, cluster::leader, "LEADER",
         "Shows the leader of shard 0.", "`[node id, client address]`, or nil if unknown", "O(1)"),
     row!(1 "LOCK" -2 WAITS, NONE, Locks, OwnerToken, locks::lock,
-        "LOCK name [SHARED | SLOTS n] [OWNER id] [TTL ms] [WAIT ms] [NOTIFY] [STANDBY] | LOCK name DOWNGRADE TOKEN n",
+        "LOCK name [SHARED | SLOTS n] [OWNER id] [TTL ms] [WAIT ms] [NOTIFY] [STANDBY] [WITHIN lock token] | \
+        LOCK name DOWNGRADE TOKEN n",
         "Acquires a lock. An OWNER holds it for a lease (default 30 s). Otherwise the connection holds it until it closes or \
-        TTL expires. SHARED admits up to 4,096 holders, SLOTS up to n. NOTIFY pushes `lost name token` if the lock is lost. \
-        DOWNGRADE turns an exclusive lock into a shared one. STANDBY suppresses warnings about a long wait.",
+        TTL expires, and cannot lock it again. SHARED admits up to 4,096 holders, SLOTS up to n. NOTIFY pushes `lost name token` if the lock is lost. \
+        DOWNGRADE turns an exclusive lock into a shared one. STANDBY suppresses warnings about a long wait. \
+        WITHIN, up to 16 times, names a lock that the caller keeps while it waits, for the search for deadlocks.",
         "the fencing token, or nil if not granted within WAIT (default 0); -DEADLOCK shows the cycle of waiting owners", "O(log n)"),
     row!(7 "LOCKFORCE" 2 WRITE, NONE, Locks, SoleWriter, locks::lock_force, "LOCKFORCE name",
         "Force-releases a lock and grants it to the next waiter. The former holders' fencing tokens become stale.",
@@ -511,7 +514,8 @@ pub static TABLE: &[Spec] = &[
         "the message id, or the original's id for a duplicate: a known ID or NAME, or the UNIQUE text of a message awaiting \
         its first delivery. With FULL, a map: id, duplicate (1 or 0). With PARENT, 0 if the delivery is stale", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
-        "Sends a message to the current subscribers on all nodes, without storing it. Use PUB for durable messages.",
+        "Sends a message to the current subscribers on all nodes, without storing it. PUB is the command that stores a \
+        message until a consumer has acknowledged it.",
         "the number of receivers", "O(subscribers + patterns)"),
     row!(107 "PUBSUB" -2 Flags::PUBSUB, NONE, LiveMessages, Read, live_messages::pubsub,
         "PUBSUB CHANNELS [pattern] | NUMSUB [channel ...] | NUMPAT | SHARDCHANNELS [pattern] | SHARDNUMSUB [channel ...]",
@@ -642,7 +646,7 @@ pub static TABLE: &[Spec] = &[
     row!(126 "RENAMENX" 3 WRITE, (1, 2, 1), Keys, No, keys::rename_nx, "RENAMENX key new-key",
         "Renames a key within one shard, unless new-key exists.", "1, or 0 if new-key exists", "O(log n)"),
     row!(3 "RENEW" -2 WRITE, NONE, Locks, OwnerToken, locks::renew, "RENEW name [OWNER id] [TOKEN n] [TTL ms]",
-        "Extends a lock's lease: by default to 30 s from now for a named owner, and indefinitely for a connection.",
+        "Sets a lock's lease to TTL from now. The default is the lock's own lease: the TTL of its LOCK or last RENEW.",
         "the new lease in milliseconds (30 days if indefinite), or nil if the lock is no longer held", "O(log n)"),
     row!(80 "RESET" 1 FAST, NONE, Connection, Idempotent, connection::reset, "RESET",
         "Releases the connection's locks, messages and subscriptions, resets its name, protocol version, transaction and \
@@ -671,10 +675,11 @@ pub static TABLE: &[Spec] = &[
         "Manages a client session (binary protocol), in which a resent request takes effect only once.",
         "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),
     row!(33 "SET" -3 WRITE, ONE, Keys, IfVersion, keys::set,
-        "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
+        "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value | TICKET n] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
         [GET] [FENCE lock token] [JOB topic id]",
         "Writes a key, and replies once a majority has stored it durably. FENCE requires the lock to be held with this token. \
-        IFEQ and IFNE compare the current value; on a missing key, IFEQ fails and IFNE writes. With JOB, \
+        IFEQ and IFNE compare the current value; on a missing key, IFEQ fails and IFNE writes. TICKET writes a missing \
+        key if this ticket of GETV FILL is still valid. With JOB, \
         the key lives as long as that job, then for EX or PX unless its space is needed.",
         "OK, or nil if the condition fails; with GET the old value or nil; -FENCED if the token is stale", "O(log n)"),
     row!(127 "SETBIT" 4 WRITE, ONE, Keys, SoleWriter, keys::set_bit, "SETBIT key offset 0|1",

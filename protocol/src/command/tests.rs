@@ -53,6 +53,7 @@ fn options_are_accepted_in_any_order_and_case() {
         wait: 7,
         notify: false,
         standby: false,
+        within: Vec::new(),
     };
     assert_eq!(parsed("lock db wait 7 OWNER me Shared TTL 5"), Command::Op(Op::Lock(lock)));
     let set = Set {

@@ -47,6 +47,14 @@ const fn isolation_level(has_option: bool) -> FeatureLevel {
     if has_option { LevelChange::SuspectsRunAlone.level() } else { FLOOR }
 }
 
+fn lock_level(op: &Lock) -> FeatureLevel {
+    if op.within.is_empty() { FLOOR } else { LevelChange::NestedLocksSearched.level() }
+}
+
+fn set_level(op: &Set) -> FeatureLevel {
+    if matches!(op.when, When::Ticket(_)) { LevelChange::FillTickets.level() } else { FLOOR }
+}
+
 /// Declares `Op`. An entry is `Variant(arguments) = tag, "ROW", level, takes => description;`,
 /// where ROW is the name of a row in the command table. In `takes`, the arguments are mutable.
 ///
@@ -112,7 +120,10 @@ commands! {
             read(Key(key)).in_multi().uses_version(true).large_reply(true);
         /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
         FillV(op: FillV) = 61, "GETV", FLOOR, Takes::Key(&mut op.key) =>
-            read(Key(&op.key)).delays_others().needs_leader().waits(ForTurn, op.ms).large_reply(true);
+            fill(op);
+        /// GETV with FILL and TICKET: the client that must write the key gets a ticket for its SET.
+        FillWithTicket(op: FillV) = 140, "GETV", LevelChange::FillTickets.level(), Takes::Key(&mut op.key) =>
+            fill(op);
         /// GETV with AFTER: waits until the key has another version.
         GetVAfter(op: WaitingRead) = 83, "GETV", FLOOR, Takes::Key(&mut op.name) =>
             read(Key(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
@@ -179,7 +190,7 @@ commands! {
     /// A pattern for the commands that write keys.
     key_write {
         /// Writes a key.
-        Set(op: Set) = 33, "SET", FLOOR, Takes::Key(&mut op.key) => set(op);
+        Set(op: Set) = 33, "SET", set_level(op), Takes::Key(&mut op.key) => set(op);
         /// Writes a key only while a lock is held with a certain fencing token.
         FencedSet(op: FencedSet) = 65, "SET", FLOOR, Takes::Key(&mut op.set.key) =>
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
@@ -372,13 +383,15 @@ commands! {
     /// A pattern for transactions, and for the commands that write anything but keys.
     other_write {
         /// Acquires a lock.
-        Lock(op: Lock) = 1, "LOCK", FLOOR,
+        Lock(op: Lock) = 1, "LOCK", lock_level(op),
             Takes::Owners(op.owner.as_mut_slice()) =>
             write(Names::Lock(&op.name), Adds, InOrder)
                 .in_multi()
                 .acquires()
+                .within(&op.within)
                 .waits(ForTurn, op.wait)
-                .holds(op.name.len() + length(op.owner.as_ref()));
+                .holds(op.name.len() + length(op.owner.as_ref()))
+                .holds(op.within.iter().map(|outer| 40 + outer.lock.len()).sum());
         /// Releases a lock.
         Unlock(op: Unlock) = 2, "UNLOCK", FLOOR, Takes::Owners(op.owner.as_mut_slice()) =>
             held_lock(&op.name, op.owner.as_ref(), op.token, Releases { passes: op.token.is_some() });
@@ -522,13 +535,19 @@ const _: () = assert!(size_of::<Op>() <= 128, "box the large fields of a new com
 
 #[inline(always)]
 fn set(op: &Set) -> Description<'_, Op> {
-    change(Key(&op.key), Change::Set(&op.value))
+    let set = change(Key(&op.key), Change::Set(&op.value))
         .blind(!op.get && op.when.value().is_none())
-        .in_multi()
         .uses_version(matches!(op.when, When::Version(_)))
         .large_reply(op.get)
         .done(op.done())
-        .holds(length(op.when.value()))
+        .holds(length(op.when.value()));
+    // The leader checks only the ticket of a single command.
+    if matches!(op.when, When::Ticket(_)) { set } else { set.in_multi() }
+}
+
+#[inline]
+fn fill(op: &FillV) -> Description<'_, Op> {
+    read(Key(&op.key)).delays_others().needs_leader().waits(ForTurn, op.ms).large_reply(true)
 }
 
 #[inline(always)]

@@ -163,6 +163,7 @@ pub(super) struct Description<'a, Op> {
     pub change: Option<Change<'a>>,
     pub done: Done,
     pub fence: Option<&'a Fence>,
+    pub within: &'a [Fence],
     pub job_topic: Option<&'a Bytes>,
     pub place: Place<'a>,
     pub wait: Wait,
@@ -208,6 +209,7 @@ pub(super) fn write<'a, Op>(names: Names<'a, Op>, demand: Demand, place: Place<'
         change: None,
         done: Done::Never,
         fence: None,
+        within: &[],
         job_topic: None,
         place,
         wait: Wait::Never,
@@ -265,6 +267,12 @@ impl<'a, Op> Description<'a, Op> {
     #[inline]
     pub(super) fn fence(self, fence: Option<&'a Fence>) -> Self {
         Self { fence, ..self }
+    }
+
+    /// The client says that it holds these locks. They may belong to any shard.
+    #[inline]
+    pub(super) fn within(self, within: &'a [Fence]) -> Self {
+        Self { within, ..self }
     }
 
     /// The key of the command belongs to a job of this topic.

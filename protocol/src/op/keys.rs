@@ -29,6 +29,9 @@ wire_enum! {
         Equal(value: Box<Bytes>) = 4,
         /// `IFNE value`: the key is written only if it has another value, or does not exist.
         NotEqual(value: Box<Bytes>) = 5,
+        /// `TICKET n`: the key is written only if it does not exist, and the ticket of its fill is
+        /// valid. The leader logs a valid ticket as `Absent`, so in a log this never holds.
+        Ticket(ticket: u64) = 6,
     }
 }
 
@@ -163,8 +166,8 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// `GETV key FILL ms`: reads a key. If the key is missing, one client must write it, and the
-    /// others wait for the value.
+    /// `GETV key FILL ms [TICKET]`: reads a key. If the key is missing, one client must write it,
+    /// and the others wait for the value.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct FillV {
         /// The key.

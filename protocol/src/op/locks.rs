@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::keys::Fence;
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
@@ -40,6 +41,8 @@ pub struct Lock {
     pub notify: bool,
     /// `STANDBY`: the wait is expected to be long, so no warning counts it.
     pub standby: bool,
+    /// `WITHIN lock token`: locks that their holders will not release while this request waits.
+    pub within: Vec<Fence>,
 }
 
 impl Wire for Lock {
@@ -49,14 +52,18 @@ impl Wire for Lock {
         self.owner.put(out);
         self.ttl.put(out);
         self.wait.put(out);
-        [self.notify, self.standby].put(out);
+        [self.notify, self.standby, !self.within.is_empty()].put(out);
+        if !self.within.is_empty() {
+            self.within.put(out);
+        }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (name, mode, owner) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
         let (ttl, wait) = (Wire::take(input)?, Wire::take(input)?);
-        let [notify, standby] = <[bool; 2]>::take(input)?;
-        Ok(Self { name, mode, owner, ttl, wait, notify, standby })
+        let [notify, standby, is_nested] = <[bool; 3]>::take(input)?;
+        let within = if is_nested { Wire::take(input)? } else { Vec::new() };
+        Ok(Self { name, mode, owner, ttl, wait, notify, standby, within })
     }
 }
 
@@ -96,8 +103,7 @@ wire_struct! {
         /// The fencing token of the lock. With the token, any connection may renew the lock; if
         /// `owner` is set, this owner must hold it. `None`: only the owner may renew the lock.
         pub token: Option<u64>,
-        /// The new lease in milliseconds from now. 0: `LOCK_TTL` if the lock has a named owner, and
-        /// a lease without end if the connection is the owner.
+        /// The new lease in milliseconds from now. 0: the lock's own lease.
         pub ttl: u64,
     }
 }

@@ -24,6 +24,9 @@ impl Op {
         if let Some(fence) = description.fence {
             check(Need::Name(&fence.lock, Access::Read))?;
         }
+        for outer in description.within {
+            check(Need::Name(&outer.lock, Access::ReadWrite))?;
+        }
         if let Some(topic) = description.job_topic {
             check(Need::Name(topic, Access::Read))?;
         }

@@ -52,7 +52,7 @@ impl Set {
             When::Absent | When::Version(0) => Done::Nil,
             When::Present => Done::Value,
             // The reply is the old value, whether the condition holds or not.
-            When::Version(_) | When::Equal(_) | When::NotEqual(_) => Done::Never,
+            When::Version(_) | When::Equal(_) | When::NotEqual(_) | When::Ticket(_) => Done::Never,
         }
     }
 }

@@ -206,7 +206,7 @@ fn dispatch(
             ConnectionCommand::SessionResume(id) => RequestKind::ResumeClient(id),
             ConnectionCommand::SessionClose(id) => RequestKind::CloseClient(id),
             ConnectionCommand::Cancel(id) => RequestKind::Cancel(request_ids.get(&id).copied()),
-            ConnectionCommand::CancelFill(key) => RequestKind::CancelFill(key),
+            ConnectionCommand::CancelFill { key, has_failed } => RequestKind::CancelFill { key, has_failed },
             ConnectionCommand::Multi
             | ConnectionCommand::Exec
             | ConnectionCommand::Discard

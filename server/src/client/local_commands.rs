@@ -79,7 +79,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::Track(_) => {
             refuse("CLIENT TRACKING needs a RESP3 connection; send HELLO 3 on one")
         }
-        ConnectionCommand::Cancel(_) | ConnectionCommand::CancelFill(_) => {
+        ConnectionCommand::Cancel(_) | ConnectionCommand::CancelFill { .. } => {
             refuse("CANCEL needs the binary protocol; close the connection to end its wait")
         }
         ConnectionCommand::SessionOpen(_)

@@ -63,7 +63,7 @@ impl RequestClass {
             }
             RequestKind::Op(work) => match work.op() {
                 // GETV FILL may give the client the task to store the missing value.
-                Some(Op::FillV(_)) => Self::Write,
+                Some(Op::FillV(_) | Op::FillWithTicket(_)) => Self::Write,
                 _ if work.is_read() => Self::Read,
                 _ => Self::Write,
             },

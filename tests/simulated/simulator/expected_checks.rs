@@ -83,6 +83,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::LostLockUnreported => Property("lost locks are reported"),
         Bug::PassingCommandWaits => Property("UNLOCK passes waiting commands"),
         Bug::DeadlockIgnored => Property("deadlock"),
+        Bug::OuterLocksIgnored
+        | Bug::OuterTokensIgnored
+        | Bug::RepeatedLockGranted
+        | Bug::OwnLeaseForgotten => Property("rules of locks"),
         Bug::FenceIgnored => Property("fenced writes"),
         Bug::FlushCrossesDatabases
         | Bug::DurableKeysEvicted
@@ -149,6 +153,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::InvalidationPushMissed
         | Bug::CachedReplyUnchecked
         | Bug::OwnWriteAssumedDone => Property("cached values are current"),
+        Bug::TicketSurvivesDelete => Property("no stale fill is stored"),
         Bug::AllClientsFill => Property("one client fills a key at a time"),
         Bug::ExpiryWakesNoReader | Bug::ReleaseWakesNoReader => Property("a waiting read misses no change"),
         Bug::DeleteCrossesDatabases

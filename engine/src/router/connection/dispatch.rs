@@ -248,7 +248,7 @@ fn send(
             *usage.unanswered_mut(access.is_logged()) += 1;
         }
         usage.may_hold |= part.keeps_something();
-        usage.may_fill |= matches!(part.work.op(), Some(Op::FillV(_)));
+        usage.may_fill |= matches!(part.work.op(), Some(Op::FillV(_) | Op::FillWithTicket(_)));
         usage.waiting_reads += u32::from(part.work.is_waiting_read());
         part.attempt += 1;
         part.wait = None;

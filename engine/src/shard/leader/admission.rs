@@ -29,6 +29,7 @@ use super::blocked::{BlockedRequests, Stage};
 use super::context::Context;
 use super::deleted_topics::DeletedTopics;
 use super::eviction::Eviction;
+use super::getv_fill::Fills;
 use super::histories::HistoryKeeper;
 use super::invalidation::Invalidations;
 use super::job_holder::JobHolder;
@@ -53,6 +54,7 @@ pub(super) struct Downstream<'a> {
     pub reads: &'a mut Reads,
     pub invalidations: &'a mut Invalidations,
     pub proposals: &'a mut Proposals,
+    pub fills: &'a mut Fills,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -253,6 +255,7 @@ impl Admission {
         if let Some(op) = write.logged.work.op() {
             self.jobs.note_accepted(cx, op);
         }
+        down.fills.check_write(&mut write.logged, cx.config.bug);
         let (weight, forecast) = weights::of_write(&write.logged.work, cx.applied, &self.pending_values);
         if let (Some(op), Some(forecast)) = (write.logged.work.op(), forecast) {
             self.pending_values.note(op, forecast);
@@ -499,7 +502,7 @@ fn reserve_quarters(work: &Work) -> usize {
     match work {
         Work::Op(op) if op.keeps_or_gives_up() => 1,
         Work::CloseClient(_) => 1,
-        Work::CancelFill(_) => 1,
+        Work::CancelFill(_) | Work::FailFill(_) => 1,
         Work::Op(_) | Work::OpenClient | Work::OpenUserClient(_) => 0,
         _ => 2,
     }

@@ -64,7 +64,7 @@ use admission::{Admission, Downstream};
 use cleanup::Cleanup;
 pub(super) use context::Context;
 use downtime::{DowntimeMeter, LATEST_TOLERANCE_MS};
-use getv_fill::Fills;
+use getv_fill::{Fills, Turn};
 pub(super) use histories::history_warning;
 use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
@@ -81,8 +81,6 @@ use waiting_reads::WaitingReads;
 
 /// The leader logs its wall clock again if the logged value is wrong by more than this.
 const CLOCK_TOLERANCE_MS: u64 = 10;
-/// One tick replaces at most this many fillers that have missed their deadline, to stay short.
-const NEW_FILLERS_PER_TICK: usize = 1024;
 /// A larger reply to a read waits while the link to its node is full.
 const SMALL_REPLY_BYTES: usize = 4 << 10;
 
@@ -197,8 +195,18 @@ impl Leader {
     }
 
     fn admission(&mut self) -> (&mut Admission, Downstream<'_>) {
-        let Self { admission, reads, invalidations, proposals, .. } = self;
-        (admission, Downstream { reads, invalidations, proposals })
+        let Self { admission, reads, invalidations, proposals, fills, .. } = self;
+        (admission, Downstream { reads, invalidations, proposals, fills })
+    }
+
+    fn fills_with_turn<'a>(
+        &'a mut self,
+        now: u64,
+        applied: &'a AppliedState,
+        output: &'a mut PendingOutput,
+    ) -> (&'a mut Fills, Turn<'a>) {
+        let Self { fills, lease_until, invalidations, reads, .. } = self;
+        (fills, Turn { now, leader_lease_until: *lease_until, applied, invalidations, reads, output })
     }
 
     pub(super) fn accept(
@@ -219,7 +227,7 @@ impl Leader {
         }
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
-            self.close_reads(cx.now, closed, cx.output);
+            self.close_reads(cx.now, closed, cx.applied, cx.output);
         }
         let followed = work.followed_conn().filter(|_| !cx.config.bug.is(Bug::CloseOvertakesRequests));
         let ordered_with = followed.unwrap_or(conn);
@@ -449,15 +457,21 @@ impl Leader {
                 self.reads.await_pages(cx, read, slices);
                 continue;
             }
-            if self.fills.take_if_missing(cx, &read) || self.waiting_reads.take_confirmed(cx, time_ms, &read)
+            let (fills, mut turn) = self.fills_with_turn(cx.now, applied, cx.output);
+            if fills.take_if_missing(&read, cx.config.bug, &mut turn)
+                || self.waiting_reads.take_confirmed(cx, time_ms, &read)
             {
                 continue;
             }
             let reply = match &*read.work {
-                Work::CancelFill(key) => {
-                    if self.fills.is_filler(key, read.requester.conn.into()) {
-                        self.fills.hand_over(cx.now, self.lease_until, key, &mut self.reads, cx.output);
-                    }
+                work @ (Work::CancelFill(key) | Work::FailFill(key)) => {
+                    let (fills, mut turn) = self.fills_with_turn(cx.now, applied, cx.output);
+                    fills.give_up(
+                        key,
+                        read.requester.conn.into(),
+                        matches!(work, Work::FailFill(_)),
+                        &mut turn,
+                    );
                     Reply::OK
                 }
                 Work::SeeIndex if read.checked_wait().is_some_and(|it| applied.state.is_waiting(&it)) => {
@@ -543,7 +557,8 @@ impl Leader {
         if let Some(grant) = self.invalidations.open(self.grant_time(now), applied, &writer.conn, keys) {
             self.written_grant = Some((*writer, grant));
         }
-        self.fills.answer_waiters(keys, applied, output);
+        let (fills, mut turn) = self.fills_with_turn(now, applied, output);
+        fills.keys_written(writer, keys, &mut turn);
         self.waiting_reads.keys_changed(keys);
     }
 
@@ -588,10 +603,17 @@ impl Leader {
     }
 
     /// Removes the waiting reads and GETV FILL requests of a closed connection.
-    pub(super) fn close_reads(&mut self, now: u64, conn: ConnId, output: &mut PendingOutput) {
+    pub(super) fn close_reads(
+        &mut self,
+        now: u64,
+        conn: ConnId,
+        applied: &AppliedState,
+        output: &mut PendingOutput,
+    ) {
         self.waiting_reads.close(conn.into()..=conn.into());
-        for key in self.fills.close(conn.into()) {
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
+        let (fills, mut turn) = self.fills_with_turn(now, applied, output);
+        for key in fills.close(conn.into()) {
+            fills.hand_over(&key, &mut turn);
         }
     }
 
@@ -604,15 +626,28 @@ impl Leader {
     }
 
     /// Handles all connections of a node as if they had closed.
-    pub(super) fn forget_node(&mut self, now: u64, node: NodeId, output: &mut PendingOutput) {
+    pub(super) fn forget_node(
+        &mut self,
+        now: u64,
+        node: NodeId,
+        applied: &AppliedState,
+        output: &mut PendingOutput,
+    ) {
         self.admission.forget_node(node);
         self.waiting_reads.close(ConnKey::all_of(node));
-        for key in self.fills.close_node(node) {
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
+        let (fills, mut turn) = self.fills_with_turn(now, applied, output);
+        for key in fills.close_node(node) {
+            fills.hand_over(&key, &mut turn);
         }
     }
 
-    pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, output: &mut PendingOutput) {
+    pub(super) fn tick(
+        &mut self,
+        now: u64,
+        consensus: &mut Consensus,
+        applied: &AppliedState,
+        output: &mut PendingOutput,
+    ) {
         self.downtime.tick();
         self.proposals.end_delay();
         self.proposals.set_timing(consensus.timing());
@@ -621,10 +656,8 @@ impl Leader {
         self.reads.tick(now, consensus);
         self.waiting_reads.tick();
         self.invalidations.directory_mut().tick(now);
-        for _ in 0..NEW_FILLERS_PER_TICK {
-            let Some(key) = self.fills.overdue(now) else { return };
-            self.fills.hand_over(now, self.lease_until, &key, &mut self.reads, output);
-        }
+        let (fills, mut turn) = self.fills_with_turn(now, applied, output);
+        fills.tick(&mut turn);
     }
 
     pub(super) fn receive_cache_message(&mut self, now: u64, from: NodeId, message: CacheMessage) {

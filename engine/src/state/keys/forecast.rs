@@ -115,6 +115,8 @@ impl<'a> Key<'a> {
             When::Version(version) => self.version.map(|own| own == *version),
             When::Equal(other) => is_equal(other),
             When::NotEqual(other) => is_equal(other).map(|is_equal| !is_equal),
+            // The leader has yet to check the ticket.
+            When::Ticket(_) => self.is_missing().filter(|is_missing| !is_missing),
         }
     }
 

@@ -20,6 +20,7 @@ pub(super) fn string_key(op: &Op) -> Option<&Bytes> {
         Op::Get(_)
         | Op::GetV(_)
         | Op::FillV(_)
+        | Op::FillWithTicket(_)
         | Op::GetVAfter(_)
         | Op::GetRange(_)
         | Op::GetBit(_)

@@ -43,6 +43,7 @@ impl Keys {
             Op::Stored(key)
             | Op::GetV(key)
             | Op::FillV(FillV { key, .. })
+            | Op::FillWithTicket(FillV { key, .. })
             | Op::GetVAfter(WaitingRead { name: key, .. }) => {
                 let row = self.live_row(key, time);
                 let numbers = [row.map_or(0, Row::version), row.is_some_and(Row::is_hash).into()];

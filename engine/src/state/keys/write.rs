@@ -69,6 +69,7 @@ impl Keys {
                 When::Version(version) => row.map_or(0, Row::version) == *version,
                 When::Equal(value) => is_equal(value),
                 When::NotEqual(value) => !is_equal(value),
+                When::Ticket(_) => false,
             }
     }
 

@@ -5,6 +5,9 @@
 //! exclusive, first come first served, upgrades first), and this repeats. Owners that still wait at
 //! the end are deadlocked. (Holt, "Some deadlock properties of computer systems", 1972.)
 //!
+//! A request can name *outer* locks (WITHIN), which may have other owners. Their holders keep them
+//! until that request is granted. So its owner blocks whoever waits for them, even itself.
+//!
 //! Invariant: before a request begins to wait, no set of owners is deadlocked. So a new deadlock
 //! contains the owner of the new request, and only owners that wait for this owner, directly or
 //! indirectly, can be part of it.
@@ -72,25 +75,62 @@ impl<'a, I: Iterator<Item = Option<&'a Owner>>> Search<'a, I> {
 #[derive(Default)]
 struct SimulatedLock<'a> {
     queue: BTreeMap<&'a Key, &'a LockWait>,
-    /// The owners that hold the lock and still wait for another lock, with the mode in which they
-    /// hold this one. Owners that wait for nothing are left out, because they will release the
-    /// lock.
-    holders: BTreeMap<&'a Owner, LockMode>,
+    /// The holders that must keep the lock because a request still waits. The others are left out,
+    /// because they will release the lock.
+    holders: BTreeMap<&'a Owner, SimulatedHold<'a>>,
+}
+
+struct SimulatedHold<'a> {
+    mode: LockMode,
+    /// `None` if only the simulation has granted the lock.
+    key: Option<&'a Key>,
+}
+
+/// The requests of a simulation that still wait, counted by what they keep from being released.
+#[derive(Default)]
+struct OpenWaits<'a> {
+    by_owner: BTreeMap<&'a Owner, usize>,
+    by_outer: BTreeMap<&'a Key, usize>,
+}
+
+impl<'a> OpenWaits<'a> {
+    fn add(&mut self, wait: &'a LockWait) {
+        *self.by_owner.entry(&wait.owner).or_default() += 1;
+        for outer in &wait.within {
+            *self.by_outer.entry(outer).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, wait: &LockWait) {
+        *self.by_owner.get_mut(&wait.owner).expect("the request was added") -= 1;
+        for outer in &wait.within {
+            *self.by_outer.get_mut(outer).expect("the request was added") -= 1;
+        }
+    }
+
+    fn has_owner(&self, owner: &Owner) -> bool {
+        self.by_owner.get(owner).is_some_and(|count| *count > 0)
+    }
+
+    /// Returns true if a holder cannot release its lock yet.
+    fn keeps(&self, owner: &Owner, key: Option<&Key>) -> bool {
+        self.has_owner(owner) || key.and_then(|key| self.by_outer.get(key)).is_some_and(|count| *count > 0)
+    }
 }
 
 impl<'a> SimulatedLock<'a> {
     /// Grants the lock to the first request in the queue if the present holders allow it. Returns
-    /// the new holder.
-    fn grant(&mut self) -> Option<&'a Owner> {
+    /// that request.
+    fn grant(&mut self, level: FeatureLevel) -> Option<&'a LockWait> {
         let (_, &wait) = self.queue.first_key_value()?;
         let own = usize::from(self.holders.contains_key(&wait.owner));
         let mut others = self.holders.iter().filter(|(holder, _)| **holder != &wait.owner);
-        if !admits(wait.mode, self.holders.len() - own, others.next().map(|(_, &mode)| mode)) {
+        if !admits(wait.mode, self.holders.len() - own, others.next().map(|(_, hold)| hold.mode), level) {
             return None;
         }
         self.queue.pop_first();
-        self.holders.insert(&wait.owner, wait.mode);
-        Some(&wait.owner)
+        self.holders.insert(&wait.owner, SimulatedHold { mode: wait.mode, key: None });
+        Some(wait)
     }
 }
 
@@ -113,65 +153,85 @@ impl Locks {
                 break blocked.candidates()?;
             }
         };
-        let deadlocked = self.simulate(&candidates);
+        let deadlocked = self.simulate(&candidates, level);
         deadlocked.contains_key(owner).then(|| self.describe_cycle(owner, &deadlocked, level))
     }
 
     /// The owners that block `owner` directly. In each queue, this is only the owner just ahead,
-    /// because the search continues from there. The first in the queue is blocked by the holders.
+    /// because the search continues from there. The first in the queue is blocked by the holders,
+    /// and by the owners that wait within their holds.
     fn blockers_of<'a>(&'a self, owner: &'a Owner) -> impl Iterator<Item = Option<&'a Owner>> {
-        let blockers = self.index.waits_by_owner.of(owner).flat_map(|key| {
+        self.index.waits_by_owner.of(owner).flat_map(move |key| {
             let ahead = self.waits.range((key.0.clone(), 0)..key.clone()).next_back();
             let holds = ahead.is_none().then(|| self.holds_of(&key.0));
-            let holders = holds.into_iter().flatten().map(|(_, hold)| &hold.owner);
-            ahead.map(|(_, wait)| &wait.owner).into_iter().chain(holders)
-        });
-        blockers.map(move |other| (other != owner).then_some(other))
+            let holders = holds.into_iter().flatten().flat_map(move |(held, hold)| {
+                let holder = (hold.owner != *owner).then_some(&hold.owner);
+                [holder].into_iter().chain(self.owners_within(held).map(Some))
+            });
+            ahead.map(|(_, wait)| Some(&wait.owner)).into_iter().chain(holders)
+        })
+    }
+
+    /// The owners of the waiting requests that name this holder as an outer one.
+    fn owners_within<'a>(&'a self, held: &'a Key) -> impl Iterator<Item = &'a Owner> {
+        self.index.waits_by_outer.of(held).map(|key| &self.wait_at(key).owner)
+    }
+
+    fn wait_at(&self, key: &Key) -> &LockWait {
+        self.waits.get(key).expect("every index entry has a row")
     }
 
     /// The owners that `owner` blocks directly: in each queue, only the next one.
     fn blocked_by<'a>(&'a self, owner: &'a Owner) -> impl Iterator<Item = Option<&'a Owner>> {
         let waits = self.index.waits_by_owner.of(owner).map(|(name, position)| (name, position + 1));
         let holds = self.index.holds_by_owner.of(owner).map(|(name, _)| (name, 0));
-        waits.chain(holds).map(move |(name, position)| {
+        let next = |name: &Name, position| {
             let mut behind = self.waits.range((name.clone(), position)..=(name.clone(), u64::MAX));
-            behind.next().map(|(_, wait)| &wait.owner).filter(|other| *other != owner)
-        })
+            behind.next().map(|(_, wait)| &wait.owner)
+        };
+        let outer = self.index.waits_by_owner.of(owner).flat_map(|key| &self.wait_at(key).within);
+        waits
+            .chain(holds)
+            .map(move |(name, position)| next(name, position).filter(|other| *other != owner))
+            .chain(outer.map(move |(name, _)| next(name, 0)))
     }
 
     /// Simulates that the owners get the locks for which they wait, and then release all their
     /// locks. Returns the owners that can never finish, each with a request that still waits. All
     /// other owners are ignored, because they can finish.
-    fn simulate<'a>(&'a self, owners: &BTreeSet<&'a Owner>) -> BTreeMap<&'a Owner, &'a Key> {
-        let mut open_waits: BTreeMap<&Owner, usize> = BTreeMap::new();
+    fn simulate<'a>(
+        &'a self,
+        owners: &BTreeSet<&'a Owner>,
+        level: FeatureLevel,
+    ) -> BTreeMap<&'a Owner, &'a Key> {
+        let mut open = OpenWaits::default();
         let mut held: BTreeMap<&Owner, Vec<&Name>> = BTreeMap::new();
         let mut locks: BTreeMap<&Name, SimulatedLock<'_>> = BTreeMap::new();
         for key in owners.iter().flat_map(|owner| self.index.waits_by_owner.of(owner)) {
-            let wait = self.waits.get(key).expect("every index entry has a row");
-            *open_waits.entry(&wait.owner).or_default() += 1;
+            let wait = self.wait_at(key);
+            open.add(wait);
             locks.entry(&key.0).or_default().queue.insert(key, wait);
         }
         for (name, lock) in &mut locks {
-            // An owner without a waiting request is assumed to release its locks, so its locks are
-            // ignored.
-            for (_, hold) in self.holds_of(name).filter(|(_, hold)| open_waits.contains_key(&hold.owner)) {
-                lock.holders.insert(&hold.owner, hold.terms.mode);
+            for (key, hold) in self.holds_of(name).filter(|(key, hold)| open.keeps(&hold.owner, Some(key))) {
+                lock.holders.insert(&hold.owner, SimulatedHold { mode: hold.terms.mode, key: Some(key) });
                 held.entry(&hold.owner).or_default().push(name);
             }
         }
         let mut unchecked: Vec<&Name> = locks.keys().copied().collect();
         while let Some(name) = unchecked.pop() {
-            while let Some(owner) = locks.get_mut(name).and_then(SimulatedLock::grant) {
-                held.entry(owner).or_default().push(name);
-                let left = open_waits.get_mut(owner).expect("every owner in the queue waits");
-                *left -= 1;
-                if *left > 0 {
-                    continue;
-                }
-                for freed in held.remove(owner).unwrap_or_default() {
-                    let lock = locks.get_mut(freed).expect("a held lock is part of the simulation");
-                    lock.holders.remove(owner);
-                    unchecked.push(freed);
+            while let Some(wait) = locks.get_mut(name).and_then(|lock| lock.grant(level)) {
+                held.entry(&wait.owner).or_default().push(name);
+                open.remove(wait);
+                let own = if open.has_owner(&wait.owner) { None } else { held.remove(&wait.owner) };
+                let own = own.into_iter().flatten().map(|name| (name, &wait.owner));
+                let outer = wait.within.iter().filter_map(|key| Some((&key.0, &self.holds.get(key)?.owner)));
+                for (freed, holder) in own.chain(outer) {
+                    let Some(lock) = locks.get_mut(freed) else { continue };
+                    if lock.holders.get(holder).is_some_and(|hold| !open.keeps(holder, hold.key)) {
+                        lock.holders.remove(holder);
+                        unchecked.push(freed);
+                    }
                 }
             }
         }
@@ -192,11 +252,15 @@ impl Locks {
         let holders = || self.holds_of(&key.0).map(|(_, hold)| (&hold.owner, hold.terms.mode));
         let ahead =
             || self.waits.range((key.0.clone(), 0)..key.clone()).map(|(_, wait)| (&wait.owner, wait.mode));
-        let blockers = || first.iter().map(|(owner, mode)| (owner, *mode)).chain(holders()).chain(ahead());
-        let deadlocked = |owner: &Owner| {
-            let known = deadlocked.get_key_value(owner).filter(|_| *owner != request.owner);
-            known.map(|(owner, _)| *owner)
+        let others = || self.holds_of(&key.0).filter(|(_, hold)| hold.owner != request.owner);
+        let within = || {
+            others().flat_map(|(held, hold)| self.owners_within(held).map(|owner| (owner, hold.terms.mode)))
         };
+        let blockers = || {
+            let holders = first.iter().map(|(owner, mode)| (owner, *mode)).chain(holders());
+            holders.filter(|(owner, _)| **owner != request.owner).chain(within()).chain(ahead())
+        };
+        let deadlocked = |owner: &Owner| deadlocked.get_key_value(owner).map(|(owner, _)| *owner);
         let conflicts = |mode: LockMode| mode != LockMode::Shared || request.mode != mode;
         let conflicting =
             blockers().filter(|(_, mode)| conflicts(*mode)).find_map(|(owner, _)| deadlocked(owner));

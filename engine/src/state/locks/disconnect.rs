@@ -277,15 +277,14 @@ impl Locks {
         for _ in 0..if is_paced { 1 } else { GRANTS_AT_ONCE } {
             let Some((key, wait)) = self.queue_of(name).next() else { return };
             let mut standing = self.standing(&wait.owner, name);
-            if !standing.may_hold(wait.mode, self.bug) {
+            if !standing.may_hold(wait.mode, ctx.level, self.bug) {
                 return;
             }
             let key = key.clone();
             let LockWait { owner, requester, mode, ttl, notify, standby, since, .. } = self.remove_wait(&key);
             standing.counts.waits -= 1;
-            let deadline = owner.lease_end(ctx.time, ttl);
             let request = standing.own.is_none().then_some(requester.request);
-            let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify, request);
+            let hold = Hold::new(ctx, owner, requester.conn, ttl, mode, notify, request);
             let token = self.hold(ctx, name, hold, standing);
             let waited_ms = since.filter(|_| !standby).map_or(0, |since| ctx.time.saturating_sub(since));
             self.activity.count(|counters| counters.count_grant(waited_ms));

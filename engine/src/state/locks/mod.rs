@@ -5,9 +5,9 @@
 //! `deadlock.rs` refuses a request that would wait forever.
 //!
 //! Invariants:
-//! - All holders of a lock have the same mode: exclusive, shared, or semaphore with n slots. There
-//!   is at most one exclusive holder, and at most n holders of a semaphore with n slots. Every
-//!   grant asserts this, in release builds too.
+//! - All holders of a lock have the same mode: exclusive, shared, or semaphore. There is at most one
+//!   exclusive holder, and a request for one of n slots is granted only beside fewer than n
+//!   holders. Every grant asserts this, in release builds too.
 //! - Every grant gets a higher fencing token than all earlier grants of any lock in the shard. All
 //!   locks share one counter for tokens, so nothing is stored for free locks.
 //! - A request waits only while it cannot get the lock. Therefore every removal of a holder or a
@@ -43,9 +43,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cell::Cell;
-use quorate_protocol::feature_level::LevelChange;
+use core::num::NonZeroU64;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::ConnId;
-use quorate_protocol::limits::{KEEPALIVE_LOCKS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
+use quorate_protocol::limits::{DURATION_MAX, KEEPALIVE_LOCKS_MAX, LOCK_WAITERS_MAX, LOCKS_MAX};
 use quorate_protocol::op::{Downgrade, Fence, KeepAlive, Lock, LockMode, Op, Renew, Unlock};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
@@ -64,9 +65,9 @@ use crate::state::timeline::Timeline;
 use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
 use name::Name;
 pub(crate) use plan::LockPlan;
-use rows::{Hold, Key, LockWait, Owner, Terms, owner_of};
+use rows::{Hold, Key, LockWait, NO_DEADLINE, Owner, Terms, owner_of};
 use secondary_indexes::{Due, Index, LockCounts};
-use standing::Standing;
+use standing::{Standing, refusal_of_repeat, satisfies};
 
 /// The maximum number of entries in `Locks::refused`, which contains owners whose LOCK was refused.
 /// At this limit the map is cleared. Then only some warnings in the log file are missing.
@@ -182,6 +183,13 @@ impl Locks {
         }
         let held = standing.own.as_ref().filter(|_| !has_expired);
         let upgrades = held.is_some();
+        if let Some(held @ (key, hold)) = held
+            && let Some(text) = refusal_of_repeat(held, op.mode, ctx.level, self.bug)
+        {
+            // The error names the token, so a late withdrawal must not take the lock back.
+            self.extend(key, hold.deadline, |terms| Terms { request: None, ..terms });
+            return push_reply(out, *requester, Reply::error(Code::Err, text));
+        }
         // If the owner used NOTIFY before, it stays in force. A message about the loss of the lock
         // now goes to this connection.
         op.notify |= held.is_some_and(|(_, hold)| hold.terms.notify.is_some());
@@ -191,7 +199,8 @@ impl Locks {
             // The owner holds the lock already, and keeps its fencing token. The lease may become
             // longer, but not shorter.
             let deadline = hold.deadline.max(owner.lease_end(ctx.time, op.ttl));
-            self.renew_hold(key, deadline, op.notify.then_some(requester.conn));
+            let ttl = owner.stored_ttl(ctx, hold.ttl().max(op.ttl));
+            self.renew_hold(key, deadline, ttl, op.notify.then_some(requester.conn));
             return push_reply(out, *requester, Reply::int(key.1));
         }
         if standing.counts.waits > 0
@@ -199,13 +208,12 @@ impl Locks {
         {
             return self.replace_wait(ctx, requester, &op, &key, out);
         }
-        if standing.is_free(upgrades, op.mode, self.bug) {
+        if standing.is_free(upgrades, op.mode, ctx.level, self.bug) {
             if !upgrades && self.index.locks >= LOCKS_MAX {
                 return push_reply(out, *requester, too_many_locks());
             }
-            let deadline = owner.lease_end(ctx.time, op.ttl);
             let request = (op.wait > 0 && !upgrades).then_some(requester.request);
-            let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify, request);
+            let hold = Hold::new(ctx, owner, requester.conn, op.ttl, op.mode, op.notify, request);
             let token = self.hold(ctx, &name, hold, standing);
             self.activity.count(|counters| counters.count_grant(0));
             push_reply(out, *requester, Reply::int(token));
@@ -223,7 +231,7 @@ impl Locks {
             return push_reply(out, *requester, Reply::Nil);
         }
         let position = if upgrades { ctx.at.serial() } else { FIRST_ORDINARY_POSITION | ctx.at.serial() };
-        self.wait(ctx, new_wait(ctx, requester, owner, &op), (name, position), out);
+        self.wait(ctx, self.new_wait(ctx, requester, owner, &op), (name, position), out);
     }
 
     /// Returns true if this LOCK would now have to wait for another owner. If the lock
@@ -233,7 +241,7 @@ impl Locks {
     pub fn must_wait(&self, requester: &Requester, op: &Lock, may_change: bool) -> bool {
         let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
         let standing = self.standing(&owner, &name);
-        !standing.is_free(false, op.mode, self.bug)
+        !standing.is_free(false, op.mode, FeatureLevel::NEWEST, self.bug)
             && (!may_change || standing.counts.waits > 0)
             && standing.own.is_none()
             && self.find_wait(&owner, &name).is_none()
@@ -248,6 +256,24 @@ impl Locks {
             self.grant(ctx, &key.0, out);
         }
         is_expired
+    }
+
+    fn new_wait(&self, ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> LockWait {
+        let Lock { mode, ttl, notify, standby, .. } = *op;
+        let (deadline, since) =
+            (ctx.time.saturating_add(op.wait), ctx.level.has(LevelChange::Ages).then_some(ctx.time));
+        // A token that is granted later could close a cycle for which no search has run.
+        let held = op.within.iter().filter(|outer| self.is_held(ctx.time, outer));
+        let mut within: Vec<Key> = held.map(|outer| (Name::from(&outer.lock), outer.token)).collect();
+        if self.bug.is(Bug::OuterTokensIgnored) {
+            let first_holder =
+                |outer: &Fence| Some(self.holds_of(&Name::from(&outer.lock)).next()?.0.clone());
+            within = op.within.iter().filter_map(first_holder).collect();
+        }
+        within.retain(|_| !self.bug.is(Bug::OuterLocksIgnored));
+        within.sort_unstable();
+        within.dedup();
+        LockWait { owner, requester: *requester, mode, ttl, deadline, notify, standby, since, within }
     }
 
     /// Queues a request, unless this would cause a deadlock. `key` contains the name of the lock
@@ -280,12 +306,13 @@ impl Locks {
         let old = self.remove_wait(key);
         let text = "a newer LOCK of the same owner has replaced this one; use the reply to the newer one";
         push_reply(out, old.requester, Reply::error(Code::InDoubt, text));
-        let wait = new_wait(ctx, requester, old.owner, op);
+        let wait = self.new_wait(ctx, requester, old.owner, op);
         let wait = LockWait { since: old.since.or(wait.since), ..wait };
-        // With the same mode as before, the request cannot cause a new deadlock, and no search
-        // runs. After a node has failed, thousands of clients resend their requests, and each
-        // search would follow the whole queue.
+        // With the same mode and outer locks as before, the request cannot cause a new deadlock,
+        // and no search runs. After a node has failed, thousands of clients resend their requests,
+        // and each search would follow the whole queue.
         if wait.mode == old.mode
+            && wait.within.iter().all(|outer| old.within.contains(outer))
             && ctx.level.has(LevelChange::RepeatedWaitsNotSearched)
             && !self.bug.is(Bug::RepeatedWaitSearchesQueue)
         {
@@ -329,10 +356,18 @@ impl Locks {
     pub fn renew(&mut self, ctx: &Ctx, requester: &Requester, op: Renew, out: &mut Outcomes) {
         match self.requested_hold(requester, op.owner.as_ref(), &Name::from(&op.name), op.token) {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
-                let ttl = if op.ttl == 0 { hold.owner.default_ttl() } else { op.ttl };
-                let deadline = hold.owner.lease_end(ctx.time, ttl);
-                self.renew_hold(&key, deadline, hold.terms.notify.map(|_| requester.conn));
-                push_reply(out, *requester, Reply::int(ttl));
+                let own_ttl =
+                    if self.bug.is(Bug::OwnLeaseForgotten) { hold.owner.default_ttl() } else { hold.ttl() };
+                let ttl = if op.ttl == 0 { own_ttl } else { op.ttl };
+                let mut deadline = hold.owner.lease_end(ctx.time, ttl);
+                // KEEPALIVE may have given the lock more time than its own lease.
+                if op.ttl == 0 && ctx.level.has(LevelChange::OwnLeasesRenewed) {
+                    deadline = deadline.max(hold.deadline);
+                }
+                let notify = hold.terms.notify.map(|_| requester.conn);
+                self.renew_hold(&key, deadline, hold.owner.stored_ttl(ctx, ttl), notify);
+                let left_ms = if deadline == NO_DEADLINE { DURATION_MAX } else { deadline - ctx.time };
+                push_reply(out, *requester, Reply::int(left_ms));
             }
             _ => push_reply(out, *requester, Reply::Nil),
         }
@@ -376,16 +411,11 @@ impl Locks {
                 Reply::error(Code::Err, "the lock is held as a slot; DOWNGRADE is for exclusive holders")
             }
             Some(LockMode::Exclusive) => {
-                let Hold { owner, deadline, terms } = hold.expect("it has a mode");
-                let hold = Hold::new(
-                    ctx,
-                    owner,
-                    requester.conn,
-                    deadline,
-                    LockMode::Shared,
-                    terms.notify.is_some(),
-                    None,
-                );
+                let before = hold.expect("it has a mode");
+                let (ttl, notify) = (before.ttl(), before.terms.notify.is_some());
+                let shared =
+                    Hold::new(ctx, before.owner, requester.conn, ttl, LockMode::Shared, notify, None);
+                let hold = Hold { deadline: before.deadline, ..shared };
                 let standing = self.standing(&hold.owner, &key.0);
                 Reply::int(self.hold(ctx, &key.0, hold, standing))
             }
@@ -595,16 +625,17 @@ impl Locks {
     /// Adds a holder and returns its token. If the owner holds the lock already, then the new token
     /// and mode replace the old ones.
     fn hold(&mut self, ctx: &Ctx, name: &Name, mut hold: Hold, standing: Standing) -> u64 {
-        let may_hold = standing.may_hold(hold.terms.mode, self.bug) || self.bug.is(Bug::TokenReused);
+        let may_hold =
+            standing.may_hold(hold.terms.mode, ctx.level, self.bug) || self.bug.is(Bug::TokenReused);
         assert!(may_hold, "the mode of a lock limits its holders");
         let Standing { mut counts, own, .. } = standing;
         if let Some((key, _)) = own {
             let before = self.remove_hold(&key);
             counts.holds -= 1;
             hold.deadline = hold.deadline.max(before.deadline);
-            if hold.terms.notify.is_none() {
-                hold.terms = Arc::new(Terms { notify: before.terms.notify, ..*hold.terms });
-            }
+            let notify = hold.terms.notify.or(before.terms.notify);
+            let ttl = hold.owner.stored_ttl(ctx, hold.ttl().max(before.ttl()));
+            hold.terms = Arc::new(Terms { notify, ttl, ..*hold.terms });
         }
         let token = self.next_token();
         let keeps_earlier = !self.holds.is_empty() && !self.bug.is(Bug::GrantTimesForgotten);
@@ -669,10 +700,11 @@ impl Locks {
 
     /// Applies a LOCK or RENEW of a holder, which then knows of its lock. `notify` gets a message
     /// if the lock is lost.
-    fn renew_hold(&mut self, key: &Key, deadline: u64, notify: Option<ConnId>) {
+    fn renew_hold(&mut self, key: &Key, deadline: u64, ttl: Option<NonZeroU64>, notify: Option<ConnId>) {
         let keeps_request = self.bug.is(Bug::RepeatedWaitWithdrawn);
         self.extend(key, deadline, |terms| Terms {
             notify,
+            ttl,
             request: terms.request.filter(|_| keeps_request),
             ..terms
         });
@@ -788,21 +820,6 @@ impl Part for Locks {
     fn has_counters(&self) -> bool {
         self.token.contains(&0)
     }
-}
-
-fn new_wait(ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> LockWait {
-    let Lock { mode, ttl, notify, standby, .. } = *op;
-    let (deadline, since) =
-        (ctx.time.saturating_add(op.wait), ctx.level.has(LevelChange::Ages).then_some(ctx.time));
-    LockWait { owner, requester: *requester, mode, ttl, deadline, notify, standby, since }
-}
-
-/// Returns true if an owner that holds a lock in mode `held` already has all rights of mode
-/// `wanted`. For a semaphore, another number of slots is ignored, because the number cannot change
-/// while the lock is held.
-fn satisfies(held: LockMode, wanted: LockMode) -> bool {
-    let are_slots = matches!((held, wanted), (LockMode::Slots(_), LockMode::Slots(_)));
-    held == wanted || held == LockMode::Exclusive || are_slots
 }
 
 fn too_many_locks() -> Reply {

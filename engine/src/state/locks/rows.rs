@@ -38,11 +38,17 @@ impl Owner {
         Self::Conn(Box::new(conn))
     }
 
-    /// The duration of the lease after a RENEW without TTL. If a connection owns the lock, then the
+    /// The duration of the lease after a LOCK without TTL. If a connection owns the lock, then the
     /// lease needs no deadline (`DURATION_MAX`), because the lock is released when the connection
     /// closes.
     pub(super) fn default_ttl(&self) -> u64 {
         if matches!(self, Self::Conn(_)) { DURATION_MAX } else { LOCK_TTL }
+    }
+
+    /// The value of `Terms::ttl` for a lease of this duration.
+    pub(super) fn stored_ttl(&self, ctx: &Ctx, ttl: u64) -> Option<NonZeroU64> {
+        NonZeroU64::new(ttl)
+            .filter(|_| ttl != self.default_ttl() && ctx.level.has(LevelChange::OwnLeasesRenewed))
     }
 
     /// Computes the shard time at which a lease ends if it begins at `time`. If the owner is a
@@ -89,6 +95,9 @@ pub(super) struct Terms {
     /// The number of the LOCK WAIT that got the lock, as long as the owner can know of the lock
     /// only from its reply. `None` if the owner held the lock before, or has asked for it again.
     pub request: Option<NonZeroU64>,
+    /// The duration of the lease in milliseconds. `None` if it is the owner's default, and before
+    /// `LevelChange::OwnLeasesRenewed`.
+    pub ttl: Option<NonZeroU64>,
 }
 
 impl Hold {
@@ -98,7 +107,7 @@ impl Hold {
         ctx: &Ctx,
         owner: Owner,
         conn: ConnId,
-        deadline: u64,
+        ttl: u64,
         mode: LockMode,
         notify: bool,
         request: Option<u64>,
@@ -106,9 +115,14 @@ impl Hold {
         let is_recorded = matches!(owner, Owner::Named(_)) && ctx.level.has(LevelChange::Ages);
         let request =
             request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)).and_then(NonZeroU64::new);
-        let terms =
-            Terms { mode, notify: notify.then_some(conn), requester: is_recorded.then_some(conn), request };
-        Self { owner, deadline, terms: Arc::new(terms) }
+        let (notify, requester) = (notify.then_some(conn), is_recorded.then_some(conn));
+        let terms = Terms { mode, notify, requester, request, ttl: owner.stored_ttl(ctx, ttl) };
+        Self { deadline: owner.lease_end(ctx.time, ttl), owner, terms: Arc::new(terms) }
+    }
+
+    /// The lock's own lease, in milliseconds.
+    pub(super) fn ttl(&self) -> u64 {
+        self.terms.ttl.map_or_else(|| self.owner.default_ttl(), NonZeroU64::get)
     }
 
     /// The connection whose request got the lock, if it is known.
@@ -119,25 +133,26 @@ impl Hold {
 
 impl Wire for Hold {
     fn put(&self, out: &mut Vec<u8>) {
-        let Terms { mode, notify, requester, request } = &*self.terms;
+        let Terms { mode, notify, requester, request, ttl } = &*self.terms;
         self.owner.put(out);
         mode.put(out);
         self.deadline.put(out);
-        [notify.is_some(), requester.is_some(), request.is_some()].put(out);
+        [notify.is_some(), requester.is_some(), request.is_some(), ttl.is_some()].put(out);
         for conn in notify.iter().chain(requester) {
             conn.put(out);
         }
-        if let Some(request) = request {
-            request.get().put(out);
+        for number in request.iter().chain(ttl) {
+            number.get().put(out);
         }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (owner, mode, deadline) = (Owner::take(input)?, LockMode::take(input)?, u64::take(input)?);
-        let [has_notify, has_requester, has_request] = <[bool; 3]>::take(input)?;
+        let [has_notify, has_requester, has_request, has_ttl] = <[bool; 4]>::take(input)?;
         let (notify, requester) = (take_if(has_notify, input)?, take_if(has_requester, input)?);
         let request = take_if(has_request, input)?.and_then(NonZeroU64::new);
-        Ok(Self { owner, deadline, terms: Arc::new(Terms { mode, notify, requester, request }) })
+        let ttl = take_if(has_ttl, input)?.and_then(NonZeroU64::new);
+        Ok(Self { owner, deadline, terms: Arc::new(Terms { mode, notify, requester, request, ttl }) })
     }
 }
 
@@ -158,6 +173,9 @@ pub(super) struct LockWait {
     pub standby: bool,
     /// The shard time at which the owner began to wait. `None` before `LevelChange::Ages`.
     pub since: Option<u64>,
+    /// The holders that will not release their locks while the request waits (WITHIN). Each has
+    /// held its lock when the request began to wait.
+    pub within: Vec<Key>,
 }
 
 impl Wire for LockWait {
@@ -166,17 +184,21 @@ impl Wire for LockWait {
         self.requester.put(out);
         self.mode.put(out);
         (self.ttl, self.deadline).put(out);
-        [self.notify, self.since.is_some(), self.standby].put(out);
+        [self.notify, self.since.is_some(), self.standby, !self.within.is_empty()].put(out);
         if let Some(since) = &self.since {
             since.put(out);
+        }
+        if !self.within.is_empty() {
+            self.within.put(out);
         }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (owner, requester, mode) = (Owner::take(input)?, Requester::take(input)?, LockMode::take(input)?);
-        let ((ttl, deadline), [notify, has_since, standby]) =
-            (<(u64, u64)>::take(input)?, <[bool; 3]>::take(input)?);
-        Ok(Self { owner, requester, mode, ttl, deadline, notify, standby, since: take_if(has_since, input)? })
+        let ((ttl, deadline), [notify, has_since, standby, is_nested]) =
+            (<(u64, u64)>::take(input)?, <[bool; 4]>::take(input)?);
+        let (since, within) = (take_if(has_since, input)?, take_if(is_nested, input)?.unwrap_or_default());
+        Ok(Self { owner, requester, mode, ttl, deadline, notify, standby, since, within })
     }
 }
 

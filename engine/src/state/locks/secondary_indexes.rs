@@ -91,6 +91,8 @@ pub(super) struct Index {
     pub(super) waits_by_conn: KeysBy<ConnId>,
     pub(super) waits_by_request: KeysBy<(ConnId, u64)>,
     pub(super) waits_by_client: KeysBy<ClientId>,
+    /// The waiting requests, by each holder in `LockWait::within`.
+    pub(super) waits_by_outer: KeysBy<Key>,
 }
 
 impl Index {
@@ -178,6 +180,9 @@ impl Index {
         if let Some(seq) = wait.requester.client {
             self.waits_by_client.insert(&seq.client, key);
         }
+        for outer in &wait.within {
+            self.waits_by_outer.insert(outer, key);
+        }
     }
 
     pub(super) fn remove_wait(&mut self, key: &Key, wait: &LockWait) {
@@ -190,6 +195,9 @@ impl Index {
         self.waits_by_request.remove(&(wait.requester.conn, wait.requester.request), key);
         if let Some(seq) = wait.requester.client {
             self.waits_by_client.remove(&seq.client, key);
+        }
+        for outer in &wait.within {
+            self.waits_by_outer.remove(outer, key);
         }
     }
 
@@ -206,6 +214,7 @@ impl Index {
         discard(self.waits_by_conn.0, deferred);
         discard(self.waits_by_request.0, deferred);
         discard(self.waits_by_client.0, deferred);
+        discard(self.waits_by_outer.0, deferred);
     }
 
     /// Notes that the numbers of holders and waiting requests of a lock have changed.

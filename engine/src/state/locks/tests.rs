@@ -48,13 +48,18 @@ impl StateMachine for Locks {
         for (name, _) in self.holds.iter().map(|(key, _)| key).chain(self.waits.iter().map(|(key, _)| key)) {
             for (_, hold) in self.holds_of(name) {
                 assert!(
-                    self.standing(&hold.owner, name).may_hold(hold.terms.mode, self.bug),
+                    self.standing(&hold.owner, name).may_hold(
+                        hold.terms.mode,
+                        FeatureLevel::NEWEST,
+                        self.bug
+                    ),
                     "all holders may hold the lock together"
                 );
             }
             let first = self.queue_of(name).next();
-            let idle =
-                first.is_some_and(|(_, wait)| self.standing(&wait.owner, name).may_hold(wait.mode, self.bug));
+            let idle = first.is_some_and(|(_, wait)| {
+                self.standing(&wait.owner, name).may_hold(wait.mode, FeatureLevel::NEWEST, self.bug)
+            });
             assert!(!idle, "no request waits that could be granted");
         }
         assert!(self.deadlocked().is_empty(), "no owners are deadlocked");
@@ -82,7 +87,13 @@ impl Locks {
                 let (name, owner, mode) = &waits[at];
                 let others: Vec<_> = holds.iter().filter(|(n, o, _)| n == name && o != owner).collect();
                 let ahead = waits[..at].iter().all(|(n, o, _)| n != name || o == owner);
-                ahead && admits(*mode, others.len(), others.first().map(|(.., mode)| *mode))
+                ahead
+                    && admits(
+                        *mode,
+                        others.len(),
+                        others.first().map(|(.., mode)| *mode),
+                        FeatureLevel::NEWEST,
+                    )
             };
             let Some(at) = (0..waits.len()).find(|&at| free(at)) else { return waiting };
             let (name, owner, mode) = waits.remove(at);
@@ -103,6 +114,7 @@ impl Locks {
         let requester = Requester { conn: conn(99), request: 1, client: None };
         let wait = LockWait {
             standby: false,
+            within: Vec::new(),
             owner: owner.clone(),
             requester,
             mode,
@@ -191,6 +203,7 @@ impl ManyOwners {
             wait,
             notify: false,
             standby: false,
+            within: Vec::new(),
         };
         let mut out = Outcomes::new();
         self.locks.lock(&ctx, &requester, op, &mut out);
@@ -289,6 +302,7 @@ fn a_request_of_a_client_session_outlives_its_connection_but_not_the_session() {
             wait: 90_000,
             notify: false,
             standby: false,
+            within: Vec::new(),
         };
         locks.lock(ctx, &requester, op, out);
     });
@@ -362,7 +376,16 @@ fn a_full_shared_lock_can_be_part_of_a_deadlock() {
         let at = quorate_protocol::id::LogPos { index: n as u64, offset: 0 };
         let requester = Requester { conn: conn(1), request: 1, client: None };
         let owner = Some(Bytes::from(alloc::format!("o{n}")));
-        let op = Lock { name: name.into(), mode, owner, ttl: 100_000, wait, notify: false, standby: false };
+        let op = Lock {
+            name: name.into(),
+            mode,
+            owner,
+            ttl: 100_000,
+            wait,
+            notify: false,
+            standby: false,
+            within: Vec::new(),
+        };
         out.clear();
         locks.lock(&Ctx { at, time: 0, level: FeatureLevel::NEWEST }, &requester, op, &mut out);
         out.iter().find_map(|outcome| match outcome {
@@ -446,6 +469,7 @@ fn lockinfo_lists_a_thousand_holders_and_counts_all() {
             wait: 0,
             notify: false,
             standby: false,
+            within: Vec::new(),
         };
         locks.lock(&ctx, &requester, op, &mut out);
     }

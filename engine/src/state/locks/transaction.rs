@@ -10,10 +10,11 @@ use bytes::Bytes;
 use quorate_protocol::limits::LOCKS_MAX;
 use quorate_protocol::op::{Lock, Op, Renew, Unlock};
 
+use super::Locks;
 use super::name::Name;
 use super::plan::LockPlan;
 use super::rows::owner_of;
-use super::{Locks, satisfies};
+use super::standing::{refusal_of_repeat, satisfies};
 use crate::shard_time::is_over;
 use crate::state::outcome::{Ctx, Outcomes, Requester};
 
@@ -60,13 +61,16 @@ impl Locks {
         let (owner, name) = (owner_of(op.owner.as_ref(), requester), Name::from(&op.name));
         let standing = self.standing(&owner, &name);
         let held = standing.own.as_ref().filter(|(_, hold)| !is_over(hold.deadline, ctx.time));
+        if let Some(text) = held.and_then(|held| refusal_of_repeat(held, op.mode, ctx.level, self.bug)) {
+            return Err(text);
+        }
         if held.is_some_and(|(_, hold)| satisfies(hold.terms.mode, op.mode)) {
             return Ok(());
         }
         if self.find_wait(&owner, &name).is_some() {
             return Err("its owner is already waiting for this lock".to_owned());
         }
-        if !standing.is_free(held.is_some(), op.mode, self.bug) {
+        if !standing.is_free(held.is_some(), op.mode, ctx.level, self.bug) {
             return Err("the lock is not free; LOCKINFO shows who holds it".to_owned());
         }
         plan.new += usize::from(held.is_none());

@@ -77,6 +77,7 @@ fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas(
             wait,
             notify: false,
             standby: false,
+            within: Vec::new(),
         }
     };
     for n in 0..1000 {
@@ -122,6 +123,7 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
         wait: 1_000_000,
         notify: false,
         standby: false,
+        within: Vec::new(),
     };
     locks.lock(&ctx(1, 0), &requester(1), lock(LockMode::Exclusive), &mut out);
     for n in 2..502 {
@@ -210,6 +212,7 @@ fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
         wait,
         notify: false,
         standby: false,
+        within: Vec::new(),
     };
     let is_granted = |locks: &mut Locks, time, mode| {
         let (op, mut out) = (lock(999, mode, 0), Outcomes::new());

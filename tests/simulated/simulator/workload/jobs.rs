@@ -39,6 +39,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, client:
                 wait: 0,
                 notify: false,
                 standby: false,
+                within: Vec::new(),
             })
         }
         _ => Op::Fetch(Fetch {

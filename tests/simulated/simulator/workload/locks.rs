@@ -55,6 +55,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, locking
                     wait,
                     notify: false,
                     standby: false,
+                    within: Vec::new(),
                 });
             }
             _ => {}
@@ -93,12 +94,13 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, locking
             wait: 300 + id % 6000,
             notify,
             standby: false,
+            within: Vec::new(),
         });
     }
     let wait = rng.pick(&[0, 300, 2000, 6000]);
     let wait = if wait == 0 { 0 } else { wait + rng.below(500) };
     let ttl = rng.pick(&[0, 1, 3, 8]) * 1000 + 100 + id % 900;
-    Op::Lock(Lock { name, mode, owner, ttl, wait, notify, standby: false })
+    Op::Lock(Lock { name, mode, owner, ttl, wait, notify, standby: false, within: Vec::new() })
 }
 
 /// Chooses a write with the fencing token of a lock that the client probably holds, or a read of a

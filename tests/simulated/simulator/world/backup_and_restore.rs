@@ -286,6 +286,7 @@ impl World {
             wait: 0,
             notify: false,
             standby: false,
+            within: Vec::new(),
         };
         let set = |n| {
             let (key, value) = (name("r", n), Bytes::from_static(PROBE));

@@ -15,8 +15,11 @@
 //!
 //! Invariants:
 //! - A key has one filler at a time. The next client becomes the filler only when the present
-//!   filler has used up the time that it requested or has sent CANCEL FILL, when its connection has
-//!   closed, or when the link to its node is down.
+//!   filler has used up the time that it requested or has sent CANCEL FILL, when the SET with its
+//!   ticket (`tickets.rs`) has stored nothing, when its connection has closed, or when the link to
+//!   its node is down.
+//! - After two failures in a row (CANCEL FILL FAILED), all requests that wait with TICKET get an
+//!   error. Otherwise the last of n clients would learn of the fault only after n computations.
 //! - If a node sends a request again, the request keeps its role (filler or waiter), unless the
 //!   link to the node was down in between.
 //! - Before a leader makes a client the filler, it makes sure that it still leads: by its lease, or
@@ -32,23 +35,42 @@
 //! The waiting clients get a value that was written while they waited. So their reads are
 //! linearizable even if this node has lost leadership since.
 
+mod tickets;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{FILL_WAITERS_MAX, FILLS_MAX};
 use quorate_protocol::long_keys;
-use quorate_protocol::op::{FillV, Op};
-use quorate_protocol::peer::{Response, Work};
+use quorate_protocol::op::{FillV, Op, Set, When};
+use quorate_protocol::peer::{Response, SharedWork, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::context::Context;
+use super::invalidation::Invalidations;
 use super::reads::Reads;
 use super::request::{ConnKey, Read, RequestKey};
-use crate::deliberate_bugs::Bug;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard::applied_state::AppliedState;
 use crate::shard::output::PendingOutput;
+use crate::state::command_batch::Logged;
 use crate::state::outcome::Requester;
+use tickets::Tickets;
+
+/// One tick replaces at most this many fillers that have missed their deadline, to stay short.
+const NEW_FILLERS_PER_TICK: usize = 1024;
+/// The limit for `EarlierFillers::late`.
+const LATE_FILLERS_MAX: usize = 16;
+
+/// What the leader lends to `Fills`, so that it can give a client its turn.
+pub(super) struct Turn<'a> {
+    pub now: u64,
+    pub leader_lease_until: u64,
+    pub applied: &'a AppliedState,
+    pub invalidations: &'a Invalidations,
+    pub reads: &'a mut Reads,
+    pub output: &'a mut PendingOutput,
+}
 
 /// The sender of a GETV FILL request for a missing key.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +79,7 @@ struct Caller {
     attempt: u32,
     /// The time that the client requests to compute and write the value.
     time_us: u64,
+    wants_ticket: bool,
 }
 
 impl Caller {
@@ -76,6 +99,20 @@ struct Fill {
     /// After this time, the first waiting client must compute the value instead.
     deadline: u64,
     waiters: VecDeque<Caller>,
+    /// The ticket that the filler has got.
+    ticket: Option<u64>,
+    /// The SET with this ticket, which ends the filler's turn when it is applied.
+    last_set: Option<RequestKey>,
+    earlier: EarlierFillers,
+}
+
+/// What has become of the earlier fillers of a key.
+#[derive(Debug, Default)]
+struct EarlierFillers {
+    /// True if the last computation that has ended was a failure, of which no waiter has learned.
+    has_failed: bool,
+    /// The fillers that have missed their deadline. Their failures still count.
+    late: Vec<ConnKey>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -95,6 +132,7 @@ pub(in crate::shard) struct Fills {
     waiting: usize,
     /// What `keys` count toward `FILLS_MAX`.
     key_units: usize,
+    tickets: Tickets,
     /// The number of waiting requests that were examined to remove closed connections. A test
     /// checks that each one is examined only once.
     #[cfg(test)]
@@ -108,61 +146,147 @@ impl Fills {
     }
 
     /// If the read is a GETV FILL for a missing key, responds to it and returns true.
-    pub(super) fn take_if_missing(&mut self, cx: &mut Context<'_>, read: &Read) -> bool {
-        let Work::Op(Op::FillV(FillV { key, ms })) = &*read.work else { return false };
-        if exists(key, cx.applied) {
+    pub(super) fn take_if_missing(&mut self, read: &Read, bug: ActiveBug, turn: &mut Turn<'_>) -> bool {
+        let Work::Op(op @ (Op::FillV(FillV { key, ms }) | Op::FillWithTicket(FillV { key, ms }))) =
+            &*read.work
+        else {
+            return false;
+        };
+        if exists(key, turn.applied) {
             return false;
         }
-        let caller =
-            Caller { requester: read.requester, attempt: read.attempt, time_us: ms.saturating_mul(1000) };
-        match self.assign_role(cx.now, key, caller) {
-            _ if cx.config.bug.is(Bug::AllClientsFill) => send_filler_role(&caller, cx.output),
-            FillRole::Filler => send_filler_role(&caller, cx.output),
-            FillRole::FillWaiter => cx.output.answer(&read.requester, Response::Waits, None),
+        let (time_us, wants_ticket) = (ms.saturating_mul(1000), matches!(op, Op::FillWithTicket(_)));
+        let caller = Caller { requester: read.requester, attempt: read.attempt, time_us, wants_ticket };
+        match self.assign_role(turn.now, key, caller) {
+            _ if bug.is(Bug::AllClientsFill) => self.send_filler_role(key, &caller, turn),
+            FillRole::Filler => self.send_filler_role(key, &caller, turn),
+            FillRole::FillWaiter => turn.output.answer(&read.requester, Response::Waits, None),
             FillRole::Busy => {
                 let busy = Reply::error(Code::Busy, "too many GETV FILL requests are waiting; retry later");
-                cx.output.reject(&read.requester, read.attempt, Response::Reply(busy));
+                turn.output.reject(&read.requester, read.attempt, Response::Reply(busy));
             }
         }
         true
     }
 
+    fn send_filler_role(&mut self, key: &Bytes, caller: &Caller, turn: &mut Turn<'_>) {
+        let mut lead = 1;
+        if caller.wants_ticket {
+            lead = self.tickets.issue(key, turn.applied, !turn.invalidations.is_open(key));
+            if let Some(fill) = self.keys.get_mut(key) {
+                fill.ticket = Some(lead);
+            }
+        }
+        let reply = Reply::Array([Reply::Nil, Reply::Int(0), Reply::int(lead)].into());
+        turn.output.answer(&caller.requester, Response::Reply(reply), None);
+    }
+
+    /// Called when a write gets its place in the order of the log. Checks its ticket, if it has
+    /// one, and revokes the tickets of the keys that it may change.
+    pub(super) fn check_write(&mut self, write: &mut Logged<SharedWork>, bug: ActiveBug) {
+        if let Some(Op::Set(Set { key, when: When::Ticket(ticket), .. })) = write.work.op() {
+            if let Some(fill) = self.keys.get_mut(key).filter(|fill| fill.ticket == Some(*ticket)) {
+                fill.last_set = Some(RequestKey::from(&write.requester));
+            }
+            // A refused SET revokes nothing. Otherwise late fillers could refuse each other forever.
+            let is_valid = self.tickets.is_valid(key, *ticket);
+            if is_valid {
+                self.tickets.revoke(key);
+            }
+            write.work.change(|work| match work {
+                Work::Op(Op::Set(set)) if is_valid => set.when = When::Absent,
+                Work::Op(Op::Set(set)) => set.value = Bytes::new(),
+                _ => {}
+            });
+        } else if !self.tickets.is_empty() && !bug.is(Bug::TicketSurvivesDelete) {
+            if write.work.summary().writes_all {
+                self.tickets.revoke_all();
+            }
+            for key in write.work.writes().iter() {
+                self.tickets.revoke(key);
+            }
+        }
+    }
+
     /// Called when a write of these keys is applied.
-    pub(super) fn answer_waiters(
-        &mut self,
-        keys: &[Bytes],
-        applied: &AppliedState,
-        output: &mut PendingOutput,
-    ) {
+    pub(super) fn keys_written(&mut self, writer: &Requester, keys: &[Bytes], turn: &mut Turn<'_>) {
         for key in keys {
-            if !self.keys.contains_key(key) || !exists(key, applied) {
-                continue;
+            let Some(fill) = self.keys.get_mut(key) else { continue };
+            if exists(key, turn.applied) {
+                let reply = turn.applied.state.read(turn.applied.time_ms, &Work::Op(Op::GetV(key.clone())));
+                for waiter in self.end(key) {
+                    turn.output.answer(&waiter.requester, Response::Reply(reply.clone()), None);
+                }
+            } else if fill.last_set == Some(RequestKey::from(writer)) {
+                fill.earlier.has_failed = false;
+                self.hand_over(key, turn);
             }
-            let reply = applied.state.read(applied.time_ms, &Work::Op(Op::GetV(key.clone())));
-            for waiter in self.end(key) {
-                output.answer(&waiter.requester, Response::Reply(reply.clone()), None);
+        }
+    }
+
+    /// Handles CANCEL FILL.
+    pub(super) fn give_up(&mut self, key: &Bytes, conn: ConnKey, has_failed: bool, turn: &mut Turn<'_>) {
+        let Some(fill) = self.keys.get_mut(key) else { return };
+        let is_filler = fill.filler.conn() == conn;
+        if !is_filler {
+            let Some(at) = fill.earlier.late.iter().position(|late| *late == conn) else { return };
+            fill.earlier.late.remove(at);
+        }
+        if has_failed {
+            let is_second = fill.earlier.has_failed;
+            fill.earlier.has_failed = !is_second;
+            if is_second {
+                self.fail_waiters(key, turn.output);
             }
+        }
+        if is_filler {
+            self.hand_over(key, turn);
+        }
+    }
+
+    /// Ends the waits with TICKET. The other clients do not know the error, and go on in turns.
+    fn fail_waiters(&mut self, key: &Bytes, output: &mut PendingOutput) {
+        let Some(fill) = self.keys.get_mut(key) else { return };
+        let (failed, others): (VecDeque<_>, _) = fill.waiters.drain(..).partition(|it| it.wants_ticket);
+        fill.waiters = others;
+        let remaining: BTreeSet<ConnKey> =
+            fill.waiters.iter().chain([&fill.filler]).map(Caller::conn).collect();
+        self.waiting -= failed.len();
+        let text =
+            "the value could not be computed: two other clients have tried it and failed; see their errors";
+        for waiter in failed {
+            if !remaining.contains(&waiter.conn()) {
+                self.unlist(waiter.conn(), key);
+            }
+            output.answer(&waiter.requester, Response::Reply(Reply::error(Code::Err, text)), None);
+        }
+    }
+
+    /// Replaces some of the fillers that have missed their deadline.
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>) {
+        for _ in 0..NEW_FILLERS_PER_TICK {
+            let Some(key) = self.overdue(turn.now) else { return };
+            if let Some(fill) = self.keys.get_mut(&key)
+                && fill.earlier.late.len() < LATE_FILLERS_MAX
+            {
+                fill.earlier.late.push(fill.filler.conn());
+            }
+            self.hand_over(&key, turn);
         }
     }
 
     /// Replaces the filler of a key by the first waiter. Without a leader lease, another node may
     /// be leader now, and the key may have a value there. So all waiters then become new reads,
     /// which are answered only after other replicas have confirmed that this node still leads.
-    pub(super) fn hand_over(
-        &mut self,
-        now: u64,
-        leader_lease_until: u64,
-        key: &Bytes,
-        reads: &mut Reads,
-        output: &mut PendingOutput,
-    ) {
-        if now >= leader_lease_until {
-            for Caller { requester, attempt, time_us } in self.end(key) {
-                let work = Work::Op(Op::FillV(FillV { key: key.clone(), ms: time_us / 1000 }));
-                reads.push(Read { requester, attempt, lease_claim: None, work: work.into(), loads: 0 });
+    pub(super) fn hand_over(&mut self, key: &Bytes, turn: &mut Turn<'_>) {
+        if turn.now >= turn.leader_lease_until {
+            for Caller { requester, attempt, time_us, wants_ticket } in self.end(key) {
+                let fill = FillV { key: key.clone(), ms: time_us / 1000 };
+                let work = Work::Op(if wants_ticket { Op::FillWithTicket(fill) } else { Op::FillV(fill) });
+                turn.reads.push(Read { requester, attempt, lease_claim: None, work: work.into(), loads: 0 });
             }
-        } else if let Some(next) = self.replace_filler(now, key) {
-            send_filler_role(&next, output);
+        } else if let Some(next) = self.replace_filler(turn.now, key) {
+            self.send_filler_role(key, &next, turn);
         }
     }
 
@@ -177,7 +301,7 @@ impl Fills {
             if self.key_units >= FILLS_MAX {
                 return FillRole::Busy;
             }
-            self.set_filler(now, key.clone(), caller, VecDeque::new());
+            self.set_filler(now, key.clone(), caller, VecDeque::new(), EarlierFillers::default());
             return FillRole::Filler;
         };
         if fill.filler.is_same_request(&caller) {
@@ -196,12 +320,19 @@ impl Fills {
         FillRole::FillWaiter
     }
 
-    fn set_filler(&mut self, now: u64, key: Bytes, filler: Caller, waiters: VecDeque<Caller>) {
+    fn set_filler(
+        &mut self,
+        now: u64,
+        key: Bytes,
+        filler: Caller,
+        waiters: VecDeque<Caller>,
+        earlier: EarlierFillers,
+    ) {
         let deadline = now.saturating_add(filler.time_us);
         self.deadlines.insert((deadline, key.clone()));
         self.conns.entry(filler.conn()).or_default().insert(key.clone());
         self.key_units += long_keys::units(&key);
-        self.keys.insert(key, Fill { filler, deadline, waiters });
+        self.keys.insert(key, Fill { filler, deadline, waiters, ticket: None, last_set: None, earlier });
     }
 
     /// Removes a key, because it has a value now, or because another client must compute it.
@@ -212,35 +343,37 @@ impl Fills {
         self.key_units -= long_keys::units(key);
         self.waiting -= fill.waiters.len();
         for caller in fill.waiters.iter().chain([&fill.filler]) {
-            if let Some(keys) = self.conns.get_mut(&caller.conn()) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.conns.remove(&caller.conn());
-                }
-            }
+            self.unlist(caller.conn(), key);
         }
         fill.waiters
     }
 
+    /// Notes that a connection neither computes a key nor waits for it.
+    fn unlist(&mut self, conn: ConnKey, key: &Bytes) {
+        if let Some(keys) = self.conns.get_mut(&conn) {
+            keys.remove(key);
+            if keys.is_empty() {
+                self.conns.remove(&conn);
+            }
+        }
+    }
+
     /// Makes the first waiter the filler, and returns it. Without a waiter, removes the key.
     fn replace_filler(&mut self, now: u64, key: &Bytes) -> Option<Caller> {
+        let earlier = core::mem::take(&mut self.keys.get_mut(key)?.earlier);
         let mut waiters = self.end(key);
         let next = waiters.pop_front()?;
         self.waiting += waiters.len();
         for waiter in &waiters {
             self.conns.entry(waiter.conn()).or_default().insert(key.clone());
         }
-        self.set_filler(now, key.clone(), next, waiters);
+        self.set_filler(now, key.clone(), next, waiters, earlier);
         Some(next)
     }
 
     /// Returns a missing key whose value was not written before the deadline, if there is one.
-    pub(super) fn overdue(&self, now: u64) -> Option<Bytes> {
+    fn overdue(&self, now: u64) -> Option<Bytes> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, key)| key.clone())
-    }
-
-    pub(super) fn is_filler(&self, key: &Bytes, conn: ConnKey) -> bool {
-        self.keys.get(key).is_some_and(|fill| fill.filler.conn() == conn)
     }
 
     /// Removes a request if it waits.
@@ -304,107 +437,5 @@ fn exists(key: &Bytes, applied: &AppliedState) -> bool {
     applied.state.keys.version_and_deadline(key, applied.time_ms).0 > 0
 }
 
-fn send_filler_role(caller: &Caller, output: &mut PendingOutput) {
-    let reply = Reply::Array([Reply::Nil, Reply::Int(0), Reply::Int(1)].into());
-    output.answer(&caller.requester, Response::Reply(reply), None);
-}
-
 #[cfg(test)]
-mod tests {
-    use quorate_protocol::id::ConnId;
-
-    use super::*;
-
-    fn caller(conn: u64, request: u64) -> Caller {
-        let conn = ConnId { node: NodeId(1 + conn % 2), conn_number: conn, ..ConnId::default() };
-        Caller { requester: Requester { conn, request, client: None }, attempt: 1, time_us: 100 }
-    }
-
-    #[test]
-    fn a_key_has_one_filler_at_a_time() {
-        let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
-        assert_eq!(fills.assign_role(10, &key, caller(1, 1)), FillRole::Filler);
-        assert_eq!(fills.assign_role(11, &key, caller(2, 1)), FillRole::FillWaiter);
-        assert_eq!(
-            fills.assign_role(11, &key, caller(1, 1)),
-            FillRole::Filler,
-            "a retried request stays the filler"
-        );
-        assert_eq!(
-            fills.assign_role(12, &key, caller(2, 1)),
-            FillRole::FillWaiter,
-            "a retried request waits once"
-        );
-        assert_eq!(
-            fills.assign_role(12, &key, caller(1, 2)),
-            FillRole::FillWaiter,
-            "another request of the same connection"
-        );
-        assert_eq!(fills.assign_role(13, &key, caller(3, 1)), FillRole::FillWaiter);
-        assert_eq!((fills.waiting, fills.overdue(109)), (3, None));
-        assert_eq!(fills.overdue(110), Some(key.clone()));
-        assert!(fills.replace_filler(110, &key).is_some_and(|next| next.is_same_request(&caller(2, 1))));
-        assert_eq!(fills.overdue(209), None);
-        assert_eq!(fills.close(caller(2, 1).conn()), core::slice::from_ref(&key), "the filler has gone");
-        assert!(fills.replace_filler(120, &key).is_some_and(|next| next.is_same_request(&caller(1, 2))));
-        assert!(fills.close(caller(3, 1).conn()).is_empty(), "this connection was only a waiter");
-        assert!(fills.replace_filler(300, &key).is_none());
-        assert_eq!((fills.waiting, fills.keys.len(), fills.deadlines.len()), (0, 0, 0));
-        assert!(fills.conns.is_empty(), "{fills:?}");
-    }
-
-    #[test]
-    fn a_failed_link_removes_fillers_and_waiters_of_the_node() {
-        let (mut fills, key, other) = (Fills::default(), Bytes::from_static(b"k"), Bytes::from_static(b"l"));
-        fills.assign_role(10, &key, caller(1, 1));
-        fills.assign_role(10, &key, caller(3, 1));
-        fills.assign_role(10, &key, caller(2, 1));
-        fills.assign_role(10, &other, caller(2, 2));
-        fills.assign_role(10, &other, caller(1, 2));
-        assert_eq!(fills.close_node(NodeId(2)), core::slice::from_ref(&key));
-        assert_eq!(fills.waiting, 1, "the waiter of node 1 remains");
-        assert!(
-            fills.replace_filler(20, &key).is_some_and(|next| next.is_same_request(&caller(2, 1))),
-            "the waiter becomes the filler"
-        );
-        assert_eq!(
-            fills.assign_role(21, &key, caller(1, 1)),
-            FillRole::FillWaiter,
-            "another client became the filler"
-        );
-        assert_eq!(fills.end(&key).len(), 1);
-        assert!(fills.end(&other).is_empty());
-        assert!(fills.conns.is_empty() && fills.deadlines.is_empty() && fills.waiting == 0, "{fills:?}");
-    }
-
-    #[test]
-    fn a_failed_link_examines_each_waiter_once() {
-        let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
-        assert_eq!(fills.assign_role(10, &key, caller(0, 1)), FillRole::Filler);
-        for n in 1..=FILL_WAITERS_MAX as u64 {
-            fills.assign_role(10, &key, caller(2 * n + 1, 1));
-        }
-        assert!(fills.close_node(NodeId(2)).is_empty());
-        assert_eq!((fills.waiting, fills.examined), (0, FILL_WAITERS_MAX), "each waiter is examined once");
-    }
-
-    #[test]
-    fn requests_above_the_limits_are_rejected() {
-        let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
-        let assign_role = |fills: &mut Fills, n: usize| fills.assign_role(10, &key, caller(n as u64, 1));
-        assert_eq!(assign_role(&mut fills, 0), FillRole::Filler);
-        for n in 1..=FILL_WAITERS_MAX {
-            assert_eq!(assign_role(&mut fills, n), FillRole::FillWaiter);
-        }
-        assert_eq!(assign_role(&mut fills, FILL_WAITERS_MAX + 1), FillRole::Busy);
-        for n in 1..FILLS_MAX as u64 {
-            assert_eq!(
-                fills.assign_role(10, &Bytes::from(n.to_le_bytes().to_vec()), caller(9, n)),
-                FillRole::Filler
-            );
-        }
-        assert_eq!(fills.assign_role(10, &Bytes::from_static(b"more"), caller(9, 0)), FillRole::Busy);
-        assert_eq!(fills.end(&key).len(), FILL_WAITERS_MAX);
-        assert_eq!(fills.assign_role(10, &Bytes::from_static(b"more"), caller(9, 0)), FillRole::Filler);
-    }
-}
+mod tests;
