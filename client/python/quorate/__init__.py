@@ -44,6 +44,8 @@ from ._jobs.info import JobGroupInfo, JobInfo
 from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
+from ._prefixes import PrefixView
+from ._rate_limits import RateLimitResult
 from ._schedules import Schedule
 from ._tasks.client import AsyncTaskClient
 from ._tasks.handle import AsyncTaskHandle
@@ -96,8 +98,10 @@ __all__ = [
     "Message",
     "Name",
     "Postpone",
+    "PrefixView",
     "Publication",
     "Published",
+    "RateLimitResult",
     "RefusedError",
     "Reject",
     "Retry",

@@ -1,7 +1,9 @@
 """Converts the arguments of calls into the words of commands."""
 
+import enum
 import math
-from collections.abc import Mapping
+import time
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import AnyStr, Literal, Protocol, TypeAlias
 
@@ -15,6 +17,20 @@ Value: TypeAlias = str | bytes | bytearray | memoryview | int | float
 
 Duration: TypeAlias = float | timedelta
 """A length of time. A number means seconds."""
+
+_DAY = 86_400
+
+
+class Omitted(enum.Enum):
+    """The default of a condition, for which None must not mean "no condition"."""
+
+    OMITTED = enum.auto()
+
+    def __repr__(self) -> str:
+        return "..."
+
+
+OMITTED = Omitted.OMITTED
 
 
 class Fence(Protocol):
@@ -34,7 +50,8 @@ def word(value: Value) -> bytes:
         try:
             return value.encode()
         except UnicodeEncodeError:
-            raise UsageError("the text has a surrogate, which UTF-8 cannot store; pass bytes") from None
+            advice = "pass bytes, such as name.encode(errors='surrogateescape') for a name from a reply"
+            raise UsageError(f"the text has a surrogate, which UTF-8 cannot store; {advice}") from None
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, int) and not isinstance(value, bool):
@@ -43,6 +60,20 @@ def word(value: Value) -> bytes:
         return float.__repr__(value).encode()
     advice = getattr(type(value), "_advice_for_word", "serialize it first")
     raise TypeError(f"expected str, bytes or a number, not {type(value).__name__}; {advice}")
+
+
+def count_word(what: str, count: int) -> bytes:
+    if isinstance(count, bool) or not isinstance(count, int):
+        raise TypeError(f"{what} must be an int, not {type(count).__name__}")
+    if count < 1:
+        raise UsageError(f"{what} must be 1 or more, not {count}")
+    return b"%d" % count
+
+
+def list_words(what: str, values: Iterable[Value]) -> list[bytes]:
+    if isinstance(values, str | bytes | bytearray | memoryview):
+        raise TypeError(f"{what} must be a list or another iterable, not a single {type(values).__name__}")
+    return [word(value) for value in values]
 
 
 def pair_words(what: str, pairs: Mapping[AnyStr, Value]) -> list[bytes]:
@@ -62,7 +93,14 @@ def seconds(what: str, duration: Duration) -> float:
         raise TypeError(f"{what} must be seconds or a timedelta, not {type(value).__name__}")
     if not value >= 0:
         raise UsageError(f"{what} must be 0 seconds or more, not {value}")
+    if value > 1e9 and not isinstance(duration, timedelta) and _is_timestamp(value):
+        raise UsageError(f"{what} is a length of time in seconds, but {value} is a timestamp; subtract now")
     return value
+
+
+def _is_timestamp(number: float) -> bool:
+    """True for a time in the next year, in seconds or milliseconds. Ten years or 2**31 are none."""
+    return any(-_DAY < number / unit - time.time() < 366 * _DAY for unit in (1, 1000))
 
 
 def time_left(duration: Duration) -> Duration:
@@ -111,12 +149,17 @@ def set_words(
     ttl: Duration | None,
     keep_ttl: bool,
     if_absent: bool,
-    if_version: int | None,
-    if_value: Value | None,
+    if_version: int | Omitted,
+    if_value: Value | Omitted | None,
 ) -> list[bytes]:
+    if if_version is None:
+        raise TypeError("if_version must be an int, not None; a missing key has the version 0")
     words = [b"SET", word(key), word(value), *time_option(b"PX", "ttl", ttl)]
-    words += option(b"IFVER", if_version) + option(b"IFEQ", if_value)
-    return words + [b"NX"] * if_absent + [b"KEEPTTL"] * keep_ttl
+    if if_version is not OMITTED:
+        words += option(b"IFVER", if_version)
+    if if_value is not OMITTED:
+        words += option(b"IFEQ", if_value)
+    return words + [b"NX"] * (if_absent or if_value is None) + [b"KEEPTTL"] * keep_ttl
 
 
 def limit_option(name: bytes, limit: int | None) -> list[bytes]:

@@ -11,9 +11,11 @@ from typing import Any, AnyStr, Literal, Unpack
 
 from ._app.workers import AsyncWorker
 from ._arguments import (
+    OMITTED,
     Duration,
     Fence,
     Name,
+    Omitted,
     Value,
     count_and_time_option,
     date_option,
@@ -21,6 +23,7 @@ from ._arguments import (
     job_flags,
     lifetime_option,
     limit_option,
+    list_words,
     millis,
     option,
     pair_words,
@@ -31,18 +34,16 @@ from ._arguments import (
     time_option,
     word,
 )
+from ._computed_keys import Fill, invalidation
 from ._core import Core
 from ._errors import (
-    ConflictError,
     Error,
     InDoubtError,
     RefusedError,
-    UnavailableError,
     UsageError,
     lacks_room,
 )
 from ._hooks import Hook, option_in, publish_with_hooks, published_id
-from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
 from ._jobs.format import RESULT_HEADER, check_topic, job_id, lifetime_header
@@ -57,14 +58,17 @@ from ._observers import (
     Versioned,
     VersionedHash,
     changes,
+    followed_key,
     hash_state,
     key_state,
     leader_state,
     members_state,
 )
+from ._prefixes import PrefixView, prefix_words, views
 from ._protocol import routing
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
+from ._rate_limits import RateLimitResult, rate_limit_of, rate_limit_request
 from ._schedules import Plan, Schedule, list_schedules
 from ._tasks.client import AsyncTaskClient
 from ._tasks.job import AsyncTaskJob
@@ -81,10 +85,8 @@ from ._transaction import (
     transaction_with,
 )
 from ._worker.job import Job
-from ._worker.mistakes import current_job
+from ._worker.mistakes import current_job, note_reads
 from ._worker.settings import GRACE, Binding, Handler
-
-_LAST_READ_TIMEOUT = 2.0
 
 
 class AsyncClient:
@@ -203,7 +205,7 @@ class AsyncClient:
 
     async def get_many(self, keys: Iterable[Name]) -> list[bytes | None]:
         """Returns the values of keys, in their order. The read is atomic within each shard."""
-        names = _words("keys", keys)
+        names = list_words("keys", keys)
         return list(await self.call("MGET", *names)) if names else []
 
     async def get_versioned(self, key: Name) -> Versioned:
@@ -221,67 +223,23 @@ class AsyncClient:
         """Returns the value of a key. If it is missing, one caller in the cluster computes it.
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
-        So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`. A computation during which `invalidate` was called stores nothing. Nor does one
-        that finds the cluster full. Both still return their value.
+        The first result is stored, and expires after `ttl`. A computation stores nothing if the key
+        was written or deleted meanwhile, if the cluster is full, or if its caller has reached the
+        time limit before its turn. It still returns its value.
+
+        If `compute` raises an error, the next caller computes. If that fails too, all that wait get
+        `RefusedError` with the cause `"fill_failed"`.
         """
-        expiry = time_option(b"PX", "ttl", ttl)
-        fill_ms = millis("wait", seconds("wait", wait) or 0.001)
-        fill = routing.request_for([b"GETV", word(key), b"FILL", fill_ms])
-        fill.undo = lambda reply: self._pass_turn(key) if reply[2] else None
-        try:
-            value: bytes | None = (await self._send(fill))[0]
-        except UnavailableError, InDoubtError:
-            # Callers that have left still use up their turns, so nobody may be computing.
-            value = await self.with_timeout(min(self._timeout, _LAST_READ_TIMEOUT)).get(key)
-        if value is not None:
-            return value
-        marker = marker_of(word(key))
-        try:
-            version = await self._version_of_marker(marker)
-            computed = word(await compute())
-        except BaseException:
-            self._pass_turn(key)
-            raise
-        try:
-            value = await self._set_unless_changed(marker, version, key, computed, "NX", "GET", *expiry)
-        except BaseException as error:
-            self._pass_turn(key)
-            if not isinstance(error, ConflictError) and not lacks_room(error):
-                raise
-        return computed if value is None else value
+        fill = Fill(self._core.transport, self._timeout, word(key), ttl, wait)
+        note_reads([word(key)])
+        return await fill.get_or_compute(compute)
 
     async def invalidate(self, key: Name) -> None:
-        """Deletes a key, so that no running `get_or_compute` can store an old value in it.
+        """Like `delete`, and also stops a `get_or_compute` of release 0.8.0 from storing its value.
 
-        Call it after the source of the value has changed. It leaves a small key for a day.
+        It leaves a small key for a day.
         """
-        transaction = Transaction().delete(key).set(marker_of(word(key)), "", ttl=MARKER_TTL)
-        await self._commit(transaction, strict=False)
-
-    async def _version_of_marker(self, marker: bytes) -> int:
-        try:
-            return (await self.get_versioned(marker)).version
-        except RefusedError as error:
-            if not is_marker_unusable(error):
-                raise
-            return 0
-
-    async def _set_unless_changed(self, marker: bytes, version: int, *arguments: Value) -> Any:
-        transaction = Transaction().watch(marker, version).call("SET", *arguments)
-        try:
-            (reply,) = await self._commit(transaction, strict=False)
-        except RefusedError as error:
-            if not is_marker_unusable(error):
-                raise
-            return await self.call("SET", *arguments)
-        if isinstance(reply, RefusedError):
-            raise reply
-        return reply
-
-    def _pass_turn(self, key: Name) -> None:
-        """The next caller need not wait."""
-        self._core.transport.clean_up(Request([b"CANCEL", b"FILL", word(key)], Resend.READ), self._timeout)
+        await self._commit(invalidation(word(key)), strict=False)
 
     async def set(
         self,
@@ -291,22 +249,22 @@ class AsyncClient:
         ttl: Duration | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_version: int | None = None,
-        if_value: Value | None = None,
+        if_version: int | Omitted = OMITTED,
+        if_value: Value | Omitted | None = OMITTED,
         fence: Fence | None = None,
     ) -> bool:
         """Writes a key, which expires after `ttl`. Returns False if its condition does not hold.
 
-        `if_version` and `if_value` compare and set. With `fence`, the write raises `FencedError`
-        unless this lock is still held.
+        `if_version` and `if_value` compare and set. `if_value=None` asks for a missing key. With
+        `fence`, the write raises `FencedError` unless this lock is still held.
         """
         words = set_words(key, value, ttl, keep_ttl, if_absent, if_version, if_value) + fence_option(fence)
         return await self._send(Request(words, Resend.SESSION, words[1])) is not None
 
     async def set_many(self, values: Mapping[AnyStr, Value]) -> None:
         """Writes keys, atomically within each shard."""
-        if values:
-            await self.call("MSET", *(part for pair in values.items() for part in pair))
+        if words := pair_words("values", values):
+            await self.call("MSET", *words)
 
     async def delete(self, *keys: Name) -> int:
         """Deletes keys, atomically within each shard. Returns how many of them existed."""
@@ -344,7 +302,31 @@ class AsyncClient:
 
         It always gets to the latest state, and may skip states between. It outlasts an outage.
         """
-        return changes(self._send, [b"GETV", word(key)], key_state, seconds("wait", wait))
+        return changes(self._send, [b"GETV", followed_key(key)], key_state, seconds("wait", wait))
+
+    async def get_prefix(self, prefix: Name) -> dict[str, bytes]:
+        """Returns the keys whose names begin with `prefix`, sorted by name. It lists no hashes.
+
+        The read is atomic within each shard. Above 65,536 keys or 16 MiB, it raises
+        `TooLargeError`. Bytes of a name that are not UTF-8 become surrogates, as in `os.listdir`.
+        """
+        values: dict[str, bytes] = (await self._send(Request(prefix_words(prefix), Resend.READ)))["values"]
+        note_reads(name.encode(errors="surrogateescape") for name in values)
+        return values
+
+    def follow_prefix(self, prefix: Name, *, wait: Duration = math.inf) -> AsyncIterator[PrefixView]:
+        """Yields the keys of `get_prefix` now and after each change, in the way of `follow`."""
+        return views(self._send, prefix_words(prefix), seconds("wait", wait))
+
+    async def rate_limit(
+        self, key: Name, limit: int, *, per: Duration, cost: int = 1, burst: int | None = None
+    ) -> RateLimitResult:
+        """Counts a call, unless that exceeds `limit` calls in the time `per`. It does not wait.
+
+        An idle key allows `burst` calls at once, by default `limit`. Its allowance then returns
+        evenly. This call counts as `cost` calls. The result is false if it is refused.
+        """
+        return rate_limit_of(await self._send(rate_limit_request(key, limit, per, cost, burst)))
 
     # Hashes
 
@@ -383,7 +365,7 @@ class AsyncClient:
 
         No state has only a part of a write or of a transaction.
         """
-        return changes(self._send, [b"HGETV", word(key)], hash_state, seconds("wait", wait))
+        return changes(self._send, [b"HGETV", followed_key(key)], hash_state, seconds("wait", wait))
 
     # Locks, elections and membership
 
@@ -404,10 +386,11 @@ class AsyncClient:
         lock after at most `ttl`.
 
         The lock is exclusive, or `shared` with other shared holders, or a semaphore with `slots`.
-        Each acquisition has a random owner. If one unit of work takes several locks, pass the
-        `owner` of the first to the others: a cycle of waits then raises `DeadlockError` at once.
-        An owner that holds the lock in this client gets `UsageError`, also if its calls have begun
-        together. In different clients, equal owners do not exclude each other.
+        If nested `with` blocks would wait for each other in a cycle, one raises `DeadlockError`.
+
+        Each acquisition has a random owner. Locks from `acquire` take part in the search for cycles
+        if they have the same `owner`. An owner that holds the lock in this client gets
+        `UsageError`. In different clients, equal owners do not exclude each other.
         """
         return AsyncLock(
             self._core, self._timeout, name, ttl=ttl, wait=wait, shared=shared, slots=slots, owner=owner
@@ -420,7 +403,7 @@ class AsyncClient:
 
         Observers see `address`, which may be any text. Candidates take over in their order.
         """
-        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=wait, address=address)
+        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=wait, address=word(address))
 
     async def leader(self, name: Name) -> Member | None:
         """Returns the leader of an election, or None."""
@@ -436,10 +419,10 @@ class AsyncClient:
         Observers see `address`, which may be any text. If the lock is lost, the client restores
         the membership until it is released; `lost` stays true.
         """
-        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=0, shared=True, address=address)
+        return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=0, shared=True, address=word(address))
 
     async def members(self, name: Name) -> list[Member]:
-        """Returns the members of a service, the oldest first, and at most 1,000."""
+        """Returns the members of a service, the oldest first: at most 1,000, each address once."""
         return members_state(await self.call("LOCKINFO", name))[0]
 
     def follow_members(self, name: Name, *, wait: Duration = math.inf) -> AsyncIterator[list[Member]]:
@@ -611,8 +594,10 @@ class AsyncClient:
 
         A batch has at most 4,096 messages and 8 MiB. For options, use `Transaction.publish`.
         """
+        if isinstance(bodies, Mapping):
+            raise TypeError("bodies must be a list, not a mapping, of which only the keys would be sent")
         transaction = Transaction()
-        for body in _words("bodies", bodies):
+        for body in list_words("bodies", bodies):
             transaction.call("PUB", topic, body)
         # The cluster checks each PUB beforehand, so STRICT would change nothing.
         return await self._commit(transaction, strict=False)
@@ -885,9 +870,3 @@ class AsyncClient:
 
 def _may_be_duplicate(options: Mapping[str, object]) -> bool:
     return bool(options) and any(options.get(name) is not None for name in ("name", "id", "unique"))
-
-
-def _words(what: str, values: Iterable[Value]) -> list[bytes]:
-    if isinstance(values, str | bytes):
-        raise TypeError(f"{what} must be a list or another iterable, not a single {type(values).__name__}")
-    return [word(value) for value in values]

@@ -138,7 +138,7 @@ class Lock:
 
     @property
     def owner(self) -> str:
-        """The owner of the last grant. Pass it to further locks of the same unit of work."""
+        """The owner of the last grant."""
         return self._inner.owner
 
     @property
@@ -363,9 +363,12 @@ class Client:
         """Returns the value of a key. If it is missing, one caller in the cluster computes it.
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
-        So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`. A computation during which `invalidate` was called stores nothing. Nor does one
-        that finds the cluster full. Both still return their value.
+        The first result is stored, and expires after `ttl`. A computation stores nothing if the key
+        was written or deleted meanwhile, if the cluster is full, or if its caller has reached the
+        time limit before its turn. It still returns its value.
+
+        If `compute` raises an error, the next caller computes. If that fails too, all that wait get
+        `RefusedError` with the cause `"fill_failed"`.
         """
 
         async def computed() -> Value:
@@ -399,6 +402,9 @@ class Client:
     ttl = _blocking(AsyncClient.ttl)
     scan = _iterating(AsyncClient.scan)
     follow = _iterating(AsyncClient.follow)
+    get_prefix = _blocking(AsyncClient.get_prefix)
+    follow_prefix = _iterating(AsyncClient.follow_prefix)
+    rate_limit = _blocking(AsyncClient.rate_limit)
 
     get_field = _blocking(AsyncClient.get_field)
     get_hash = _blocking(AsyncClient.get_hash)

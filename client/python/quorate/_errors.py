@@ -55,7 +55,10 @@ class FencedError(RefusedError):
 
 
 class DeadlockError(RefusedError):
-    """Owners would wait for each other in a cycle. Release the owner's locks and begin again."""
+    """Holders would wait for each other in a cycle. Release the outer locks and begin again."""
+
+    _is_own = False
+    """The caller has asked for one of its outer locks, so a repetition would fail too."""
 
 
 class ConflictError(RefusedError):

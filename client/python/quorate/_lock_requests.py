@@ -37,15 +37,15 @@ class LockTerms(NamedTuple):
     role: Role
     owner: str | None
     """None for a random one."""
-    address: str | None
+    address: bytes | None
     """What observers of a candidate or a member see."""
     job: Lease | None
     """The wait ends with this lease."""
 
     def new_claim(self) -> Claim:
         # A new owner each time, so that the withdrawal of an earlier request cannot hit this one.
-        text = self.owner or os.urandom(16).hex()
-        owner = word(text if self.address is None else f"{text} {self.address}")
+        id = word(self.owner or os.urandom(16).hex())
+        owner = id if self.address is None else b"%s %s" % (id, self.address)
         words = [b"LOCK", self.name, *self.mode, b"OWNER", owner, b"TTL", self.ttl_ms, b"NOTIFY"]
         return Claim(self.name, owner, words)
 
@@ -63,13 +63,19 @@ def _is_waiting(request: Request | None) -> bool:
 
 class LockRequester:
     def __init__(
-        self, keeper: LeaseKeeper, timeout: float, terms: LockTerms, on_grant: Callable[[LockLease], None]
+        self,
+        keeper: LeaseKeeper,
+        timeout: float,
+        terms: LockTerms,
+        outer: list[LockLease],
+        on_grant: Callable[[LockLease], None],
     ) -> None:
         """From the call of `on_grant` on, its caller must give the lock back."""
         self._keeper = keeper
         self._transport = keeper.transport
         self._timeout = timeout
         self._terms = terms
+        self._outer = outer
         self._on_grant = on_grant
 
     async def acquire(self, until: float) -> bool:
@@ -80,6 +86,9 @@ class LockRequester:
                     return True
             except _TurnTakenError:
                 continue
+            except DeadlockError as error:
+                error._is_own = any(lease.name == self._terms.name for lease in self._outer)
+                raise
             if clock() >= until:
                 break
         return False
@@ -111,9 +120,10 @@ class LockRequester:
             await event.wait(min(now + _TURN_CHECK_INTERVAL, until if is_waiting else reply_by))
 
     async def _attempt(self, wait: float) -> bool:
-        if self._terms.role is not Role.CANDIDATE or not wait:
+        if not wait:
             return await self._request(wait)
-        return await self._request(wait, b"STANDBY")
+        options = [part for lease in self._outer for part in (b"WITHIN", lease.name, word(lease.token))]
+        return await self._request(wait, *options, *[b"STANDBY"] * (self._terms.role is Role.CANDIDATE))
 
     async def _request(self, wait: float, *options: bytes) -> bool:
         claim, keeper = self._terms.new_claim(), self._keeper

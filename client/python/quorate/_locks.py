@@ -9,12 +9,13 @@ import os
 import weakref
 from types import TracebackType
 
-from ._arguments import Duration, Name, millis, option, positive_seconds, seconds, word
+from ._arguments import Duration, Name, count_word, millis, positive_seconds, seconds, word
 from ._core import Core
 from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UsageError
 from ._io.runtime import Event
 from ._leases import Lease, LockLease
 from ._lock_requests import LockRequester, LockTerms, Role
+from ._outer_locks import enter_block, outer_locks
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._worker.mistakes import Mistakes, current_job
@@ -38,15 +39,17 @@ class AsyncLock:
         shared: bool = False,
         slots: int | None = None,
         owner: str | None = None,
-        address: str | None = None,
+        address: bytes | None = None,
         job: Lease | None = None,
     ) -> None:
         if shared and slots is not None:
             raise UsageError("a lock is either shared or has slots, not both")
+        if owner is not None and not word(owner):
+            raise UsageError("owner must not be empty; omit it for a random one")
         self._core = core
         self._timeout = timeout
         self._name = name
-        mode = [b"SHARED"] if shared else option(b"SLOTS", slots)
+        mode = [b"SHARED"] if shared else [] if slots is None else [b"SLOTS", count_word("slots", slots)]
         role = Role.HOLDER if address is None else Role.MEMBER if shared else Role.CANDIDATE
         ttl_ms = millis("ttl", positive_seconds("ttl", ttl))
         self._terms = LockTerms(word(name), mode, ttl_ms, role, owner, address, job)
@@ -73,7 +76,7 @@ class AsyncLock:
 
     @property
     def owner(self) -> str:
-        """The owner of the last grant. Pass it to further locks of the same unit of work."""
+        """The owner of the last grant."""
         return self._last_lease().owner.decode()
 
     @property
@@ -107,7 +110,9 @@ class AsyncLock:
             until = clock() + self._wait
             if self._terms.role is Role.MEMBER:
                 self._replace_lost_member()
-            requester = LockRequester(self._core.keeper, self._timeout, self._terms, self._on_grant)
+            # The locks of one job have one owner, so the cluster knows that they belong together.
+            outer = outer_locks(self._core.transport, with_job=self._terms.job is None)
+            requester = LockRequester(self._core.keeper, self._timeout, self._terms, outer, self._on_grant)
             if not await requester.acquire(until):
                 self._acquiring_pid = None
                 return False
@@ -168,6 +173,8 @@ class AsyncLock:
     async def __aenter__(self) -> AsyncLock:
         if not await self.acquire():
             raise LockTimeoutError(f"the lock {self._name!r} was not free within {self._wait:g} s")
+        if self._terms.job is None:
+            enter_block(self._last_lease())
         return self
 
     async def __aexit__(
@@ -206,8 +213,8 @@ class AsyncLock:
     # The steps of acquire
 
     def _replace_lost_member(self) -> None:
-        """Otherwise a program that joins again after a loss would be listed twice."""
-        keeper, member = self._core.keeper, (self._terms.name, word(self._terms.address or ""))
+        """Otherwise a program that joins again after a loss would stay listed after it has left."""
+        keeper, member = self._core.keeper, (self._terms.name, self._terms.address)
         with keeper.transport.runtime.mutex:
             keeper.stop_rejoining(
                 lambda old: (old.name, old.owner.partition(b" ")[2]) == member, self._timeout

@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
-from ._arguments import shown
-from ._errors import UnavailableError
+from ._arguments import Name, shown, word
+from ._errors import UnavailableError, UsageError
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend, waiting
 
 T = TypeVar("T")
+Send = Callable[[Request], Awaitable[Any]]
 
 WAIT_MAX = 30.0
 
@@ -45,6 +46,13 @@ class Member:
     """The fencing token of its lock. A later leader or member has a higher one."""
 
 
+def followed_key(key: Name) -> bytes:
+    name = word(key)
+    if name.endswith(b"*"):
+        raise UsageError(f"a key is no pattern; call follow_prefix({shown(name.rstrip(b'*'))!r})")
+    return name
+
+
 def key_state(reply: Any) -> tuple[Versioned, int]:
     return Versioned(reply[0], reply[1]), reply[1]
 
@@ -56,7 +64,7 @@ def hash_state(reply: Any) -> tuple[VersionedHash, int]:
 def _holders(reply: Any, mode: bytes) -> list[Member]:
     # The owner is a random id, a space and the address. The node may put `user/` before the id.
     members = (
-        Member(holder["owner"].partition(b" ")[2].decode(errors="replace"), holder["token"])
+        Member(holder["owner"].partition(b" ")[2].decode(errors="surrogateescape"), holder["token"])
         for holder in reply["holders"]
         if holder["mode"] == mode
     )
@@ -68,14 +76,14 @@ def leader_state(reply: Any) -> tuple[Member | None, int]:
 
 
 def members_state(reply: Any) -> tuple[list[Member], int]:
-    return _holders(reply, b"shared"), reply["revision"]
+    # A member that has restarted has its old lock too, until that lease ends.
+    holders = _holders(reply, b"shared")
+    newest = {member.address: member for member in holders if member.address}
+    return [member for member in holders if newest.get(member.address, member) is member], reply["revision"]
 
 
 async def changes(
-    send: Callable[[Request], Awaitable[Any]],
-    read: list[bytes],
-    decode: Callable[[Any], tuple[T, int]],
-    wait: float,
+    send: Send, read: list[bytes], decode: Callable[[Any], tuple[T, int]], wait: float
 ) -> AsyncIterator[T]:
     """Yields the present state and each later one, until none has come for `wait`."""
     reply = await send(Request(read, Resend.READ))
@@ -85,14 +93,19 @@ async def changes(
         known, revision = decode(reply)
         state, until = known, clock() + wait
         while state == known:
-            rest = min(max(until - clock(), 0.001), WAIT_MAX)
-            try:
-                reply = await send(waiting([*read, b"AFTER", b"%d" % revision], b"WAIT", rest))
-            except UnavailableError as error:
-                if clock() >= until:
-                    raise
-                log.warning("cannot observe %r, and will try again: %s", shown(read[1]), error)
-                continue
+            reply = await read_after(send, read, word(revision), until)
             state, revision = decode(reply)
             if state == known and clock() >= until:
                 return
+
+
+async def read_after(send: Send, read: list[bytes], revision: bytes, until: float) -> Any:
+    """Returns the reply to one waiting read. It outlasts an outage that ends before `until`."""
+    while True:
+        rest = min(max(until - clock(), 0.001), WAIT_MAX)
+        try:
+            return await send(waiting([*read, b"AFTER", revision], b"WAIT", rest))
+        except UnavailableError as error:
+            if clock() >= until:
+                raise
+            log.warning("cannot observe %r, and will try again: %s", shown(read[1]), error)

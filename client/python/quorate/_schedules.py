@@ -193,7 +193,8 @@ def _stored_schedule(name: bytes, value: bytes) -> Schedule:
     rule, due_ms = _parse(value)
     rule, due = rule or {}, datetime.fromtimestamp(min(due_ms, _LATEST_MS) / 1000, UTC)
     every = rule["every"] / 1000 if "every" in rule else None
-    return Schedule(name.decode(errors="replace"), due, every, rule.get("cron"), rule.get("timezone", "UTC"))
+    text = name.decode(errors="surrogateescape")
+    return Schedule(text, due, every, rule.get("cron"), rule.get("timezone", "UTC"))
 
 
 @dataclass(frozen=True)

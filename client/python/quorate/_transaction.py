@@ -1,16 +1,18 @@
 """Collects commands that take effect together. It does no I/O."""
 
 import contextlib
-import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, AnyStr, TypedDict, Unpack
 
 from ._arguments import (
+    OMITTED,
     Duration,
     Fence,
     Name,
+    Omitted,
     Value,
+    date_option,
     header_options,
     job_flags,
     millis,
@@ -93,8 +95,8 @@ class Transaction:
         ttl: Duration | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_version: int | None = None,
-        if_value: Value | None = None,
+        if_version: int | Omitted = OMITTED,
+        if_value: Value | Omitted | None = OMITTED,
     ) -> Transaction:
         """Writes a key, as the client's `set` does.
 
@@ -149,13 +151,10 @@ class Transaction:
         ttl: Duration | None = None,
     ) -> Transaction:
         """Publishes a message, with the options of the client's `publish`."""
-        if at is not None and at.utcoffset() is None:
-            raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
         options = option(b"NAME", name) + option(b"ID", id) + option(b"UNIQUE", unique)
         options += option(b"KEY", key) + option(b"TENANT", tenant)
         options += option(b"PRIORITY", priority) + time_option(b"DELAY", "delay", delay)
-        options += option(b"AT", None if at is None else math.ceil(round(at.timestamp() * 1000, 3)))
-        options += time_option(b"TTL", "ttl", ttl)
+        options += date_option(b"AT", at) + time_option(b"TTL", "ttl", ttl)
         if headers:
             options += header_options(headers)
         stored = to_json(body) if json else body

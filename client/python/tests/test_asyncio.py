@@ -85,6 +85,27 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
         async with self.aq.lock(self.name, wait=PATIENCE):
             await asyncio.to_thread(self.wait_for_lock, holding=1, waiting=0)
 
+    async def test_a_cancellation_after_each_turn_of_the_loop_leaves_no_holder(self) -> None:
+        async def enter_and_leave(lock: quorate.AsyncLock) -> None:
+            async with lock:
+                pass
+
+        self.aq = await self.enterAsyncContext(quorate.AsyncClient(self.url))
+        for new_lock in (
+            lambda: self.aq.lock(self.name, ttl=3600),
+            lambda: self.aq.campaign(self.name, "a", ttl=3600),
+            lambda: self.aq.join(self.name, "a", ttl=3600),
+        ):
+            for turns in range(10):
+                task = asyncio.create_task(enter_and_leave(new_lock()))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                    self.q.set(self.name, 1)  # The replies to earlier writes arrive meanwhile.
+                task.cancel()
+                await asyncio.wait([task])
+                async with self.aq.lock(self.name, wait=PATIENCE):
+                    pass
+
     async def test_a_cancelled_fetch_leaves_no_message(self) -> None:
         await self.aq.configure_topic(self.name, max_failures=1, lease=3600)
         fetching = asyncio.create_task(self.aq.fetch(self.name, wait=PATIENCE))

@@ -18,11 +18,8 @@ class LocksTest(NodeTest):
         first, second = self.q.lock(self.name), self.q.lock(self.name, wait=PATIENCE)
         with first:
             self.assertFalse(self.q.lock(self.name, wait=0).acquire())
-            with (
-                self.assertRaisesRegex(quorate.LockTimeoutError, "0.05 s"),
-                self.q.lock(self.name, wait=0.05),
-            ):
-                pass
+            with self.assertRaisesRegex(quorate.LockTimeoutError, "0.05 s"):
+                in_thread(self.q.lock(self.name, wait=0.05).__enter__).result(PATIENCE)
             waiting = in_thread(second.acquire)
             self.wait_for_lock(holding=1, waiting=1)
             self.assertTrue(self.q.set(self.name, 1, fence=first))
@@ -99,7 +96,20 @@ class LocksTest(NodeTest):
             self.assertFalse(self.q.campaign(self.name, "a:1", wait=0).acquire())
             self.assertEqual(self.q.leader(self.name), quorate.Member("a:1", lock.token))
         with self.q.join(self.name, "b"), self.q.join(self.name, "a"), self.q.join(self.name, "a"):
-            self.assertEqual([member.address for member in self.q.members(self.name)], ["b", "a", "a"])
+            self.assertEqual([member.address for member in self.q.members(self.name)], ["b", "a"])
+
+    def test_a_member_that_restarts_is_listed_once_with_its_newest_token(self) -> None:
+        old, other, new = (self.q.join(self.name, address) for address in "aba")
+        with other, old:
+            new.acquire()
+            listed = [quorate.Member("b", other.token), quorate.Member("a", new.token)]
+            self.assertEqual(self.q.members(self.name), listed)
+            new.release()
+            self.assertIn(quorate.Member("a", old.token), self.q.members(self.name))
+
+    def test_members_without_an_address_are_counted(self) -> None:
+        with self.q.join(self.name, ""), self.q.join(self.name, ""):
+            self.assertEqual(len(self.q.members(self.name)), 2)
 
 
 class ObserversTest(NodeTest):

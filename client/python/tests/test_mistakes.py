@@ -156,6 +156,19 @@ class ClientLockTest(MistakeTest):
         self.assert_dead(handles, "use job.lock")
         self.assertIsNone(self.q.get(self.name))
 
+    def test_a_write_of_what_was_listed_under_a_released_lock_makes_a_dead_letter(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            with self.q.lock(self.name):
+                balance = int(self.q.get_prefix(self.name)[self.name])
+            job.transaction.set(self.name, balance + 1)
+
+        self.q.set(self.name, 1)
+        handles = self.submit()
+        with self.assertLogs("quorate", "ERROR"):
+            worker.run_until_empty()
+        self.assert_dead(handles, "use job.lock")
+
     def test_a_semaphore_around_the_transaction_does_no_harm(self) -> None:
         @self.q.worker(self.name)
         def worker(job):

@@ -1,8 +1,10 @@
 """Opens a socket to a node, with TLS if the URL asks for it. These functions block."""
 
+import codecs
 import socket
 import ssl
 from contextlib import closing
+from pathlib import Path
 from typing import cast
 
 from .._errors import AuthError, Error, UnavailableError, UsageError
@@ -13,15 +15,26 @@ from .native_tls import NativeTlsSocket
 _STEP_TIMEOUT = 2.0
 
 
+def _context_for(ca_file: str | None) -> ssl.SSLContext:
+    """OpenSSL reads UTF-8, also with its mark, but not the UTF-16 that PowerShell writes."""
+    data = Path(ca_file).read_bytes() if ca_file else b""
+    if not data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return ssl.create_default_context(cafile=ca_file)
+    # Only comments can have other letters than ASCII. An empty text would mean the system's CAs.
+    text = data.decode("utf-16", "replace").encode("ascii", "replace").decode()
+    return ssl.create_default_context(cadata=text + "\n")
+
+
 class Dialer:
     def __init__(self, is_tls: bool, ca_file: str | None) -> None:
         self._ca_file = ca_file
         self._context = None
         if is_tls or ca_file:
             try:
-                self._context = ssl.create_default_context(cafile=ca_file)
+                self._context = _context_for(ca_file)
             except OSError as error:
-                raise UsageError(f"cannot read the CA file {ca_file!r}: {error}") from None
+                advice = "it must be PEM, in UTF-8 or in UTF-16 with a byte order mark"
+                raise UsageError(f"cannot read the CA file {ca_file!r}: {error}; {advice}") from None
 
     def open(self, address: Address, turn: int) -> socket.socket | Error:
         """Tries each IP address of the host. `turn` selects the first."""
@@ -56,7 +69,7 @@ class Dialer:
         if self._ca_file:
             # The secret of the cluster may be rotated while this client runs.
             try:
-                self._context = ssl.create_default_context(cafile=self._ca_file)
+                self._context = _context_for(self._ca_file)
             except OSError:
                 pass  # The file is being replaced. Its last content is still good.
         if green.library():

@@ -115,7 +115,7 @@ class LoopRuntime(Runtime):
         return task.cancel
 
     def task_id(self) -> int:
-        return id(asyncio.current_task())
+        return id(asyncio._get_running_loop() and asyncio.current_task())
 
     async def pause(self) -> None:
         await asyncio.sleep(0)

@@ -51,6 +51,9 @@ class Transport:
     def has_same_nodes(self, other: Transport) -> bool:
         return not set(self._url.addresses).isdisjoint(other._url.addresses)
 
+    def has_same_user(self, other: Transport) -> bool:
+        return other is self or (self._url.login == other._url.login and self.has_same_nodes(other))
+
     def event(self) -> Event:
         return self.runtime.event()
 

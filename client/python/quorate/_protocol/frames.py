@@ -162,6 +162,6 @@ def _decode_map(body: bytes, at: int, count: int, depth: int) -> tuple[dict[str,
                 return fields, at + _I64.size
     for _ in range(count):
         name, at = _decode(body, at, depth)
-        name = name.decode(errors="replace") if isinstance(name, bytes) else str(name)
+        name = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
         fields[name], at = _decode(body, at, depth)
     return fields, at

@@ -1,5 +1,6 @@
 """Finds the shard of a name, and the rule by which a command may be sent again."""
 
+import re
 from binascii import crc_hqx
 
 from .._errors import UsageError
@@ -8,6 +9,8 @@ from .commands import WORDS_PER_KEY as WORDS_PER_KEY
 from .request import Request, Resend
 
 _SLOTS = 16_384
+_TIME = re.compile(rb"(\d{1,19})(ms|s|m|h|d|)")
+_UNIT_MS = {b"": 1, b"ms": 1, b"s": 1000, b"m": 60_000, b"h": 3_600_000, b"d": 86_400_000}
 _ADVICE = {
     **dict.fromkeys(names("AUTH HELLO QUIT RESET SESSION"), "the client manages its connection"),
     b"SELECT": "create a client with the database in its URL, as in quorate://host/1",
@@ -65,9 +68,10 @@ def request_for(words: list[bytes]) -> Request:
     wait, wait_index = 0.0, 0
     for name in WAIT_OPTIONS.get(command, ()):
         at = options.get(name, len(words))
-        if at < len(words) and words[at].isdigit() and len(words[at]) < 20 and int(words[at]):
+        time = _TIME.fullmatch(words[at].lower()) if at < len(words) else None
+        if time and int(time[1]):
             # FILL is also the time for the caller's work, so it does not shrink.
-            wait, wait_index = int(words[at]) / 1000, 0 if name == b"FILL" else at
+            wait, wait_index = int(time[1]) * _UNIT_MS[time[2]] / 1000, 0 if name == b"FILL" else at
     resend = _resend(command, words, options, wait)
     return Request(words, resend, name_in(words), wait=wait, wait_index=wait_index)
 
@@ -78,7 +82,7 @@ def _options(words: list[bytes]) -> dict[bytes, int]:
     while at < len(words):
         name = words[at].upper()
         options[name] = at + 1
-        at += 1 if name in FLAGS else 2
+        at += 1 if name in FLAGS else 3 if name == b"WITHIN" else 2
     return options
 
 

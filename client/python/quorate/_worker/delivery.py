@@ -21,6 +21,7 @@ from .._errors import AuthError, Error, JobGoneError, UsageError
 from .._hooks import around_handle
 from .._io.runtime import is_cancellation
 from .._jobs.format import from_json, to_json
+from .._leases import LockLease
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._transaction import HANDLER_HAS_ENDED, is_empty, transaction_with
@@ -237,6 +238,10 @@ class Delivery:
     def note_request(self, words: list[bytes]) -> None:
         if mistakes := self._mistakes:
             mistakes.note_request(words)
+
+    def locks_around_caller(self) -> list[LockLease]:
+        locks = self._locks
+        return locks.around_caller(self._task_id) if locks else []
 
     def take_lock(self, name: Name, options: LockOptions) -> object:
         locks, unawaited = self._locks_and_unawaited()

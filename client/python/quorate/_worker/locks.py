@@ -19,6 +19,7 @@ from .._errors import (
 )
 from .._io.runtime import Event
 from .._io.transport import Transport
+from .._leases import LockLease
 from .._locks import AsyncLock
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
@@ -92,6 +93,7 @@ class JobLocks:
         """With one owner for all locks, the cluster detects a deadlock."""
         self._lacks_lock = False
         """Whether the last call of `take` has not got its lock."""
+        self._step_task_id: int | None = None
 
     async def take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
         """Calls for one name take turns. Otherwise the second would wait for the job's own lock."""
@@ -186,7 +188,17 @@ class JobLocks:
     def holds_any(self) -> bool:
         return bool(self._held)
 
+    def around_caller(self, handler_task_id: int) -> list[LockLease]:
+        """Returns the locks if their step or job cannot end before the calling task goes on."""
+        if self._runtime.task_id() != (self._step_task_id or handler_task_id):
+            return []
+        return [lock._last_lease() for lock in self._held.copy().values() if lock._is_in_use]
+
+    def begin_step(self) -> None:
+        self._step_task_id = self._runtime.task_id()
+
     def release(self) -> None:
+        self._step_task_id = None
         if self._held:
             with self._runtime.mutex:
                 held, self._held = self._held, {}
@@ -203,7 +215,8 @@ class JobLocks:
         # A handler that releases its lock itself would be fenced in each attempt.
         locks = [lock for lock in self._held.copy().values() if lock._is_in_use]
         if not isinstance(error, (FencedError, LockLostError)):
-            return (bool(locks) or self._lacks_lock) and isinstance(error, DeadlockError)
+            is_deadlock = isinstance(error, DeadlockError) and not error._is_own
+            return is_deadlock and (bool(locks) or self._lacks_lock)
         for lock in locks:
             # The refusal can arrive before the news of the loss.
             fence = Request([b"FENCE", word(lock.name), word(lock.token)], Resend.READ)

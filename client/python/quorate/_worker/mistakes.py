@@ -1,12 +1,13 @@
 """Finds the mistakes of a handler that would commit a wrong result. Each makes a dead letter."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
 from .._arguments import shown
 from .._hooks import option_in
 from .._io.transport import Transport
+from .._leases import LockLease
 from .._protocol.request import Request, Resend
 from .._transaction import Transaction
 from .lease import JobLease
@@ -109,5 +110,12 @@ class CurrentJob(Protocol):
 
     def note_request(self, words: list[bytes]) -> None: ...
 
+    def locks_around_caller(self) -> list[LockLease]: ...
+
 
 current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)
+
+
+def note_reads(keys: Iterable[bytes]) -> None:
+    if job := current_job.get():
+        job.note_request([b"MGET", *keys])

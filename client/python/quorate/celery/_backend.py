@@ -14,7 +14,7 @@ from celery import exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, ResultSet, allow_join_result
 
-from .._arguments import Name, millis, word
+from .._arguments import OMITTED, Name, millis, word
 from .._blocking import Client
 from .._errors import (
     AuthError,
@@ -222,8 +222,7 @@ class Backend(KeyValueStoreBackend):
             if stored and self.decode(stored)["status"] == states.SUCCESS:
                 return
             if version is None:
-                condition: dict[str, Any] = {"if_absent": True} if stored is None else {"if_value": stored}
-                if self._client.set(key, value, ttl=self.expires or None, **condition):
+                if self._client.set(key, value, ttl=self.expires or None, if_value=stored):
                     return
             elif self._set_with_log(key, value, version) or self._set(key, value, self.expires, version):
                 return
@@ -235,12 +234,13 @@ class Backend(KeyValueStoreBackend):
         return self._state_logs.store(key, word(value), self.expires or None, self._log_ttl(), version)
 
     def _set(self, key: Name, value: bytes | str, ttl: float | None, version: int | None = None) -> bool:
+        if_version = OMITTED if version is None else version
         try:
-            return self._client.set(key, value, ttl=ttl or None, if_version=version)
+            return self._client.set(key, value, ttl=ttl or None, if_version=if_version)
         except RefusedError as error:
             if error.code != "OOM" or not self._state_logs.make_room():
                 raise
-            return self._client.set(key, value, ttl=ttl or None, if_version=version)
+            return self._client.set(key, value, ttl=ttl or None, if_version=if_version)
 
     def delete(self, key: Name) -> None:
         self._client.delete(key)

@@ -412,6 +412,7 @@ class StepCalls:
         if name in self._store.children:
             raise self._fail_delivery(UsageError(_OTHER_KIND % (shown(name), "child", "step")))
         try:
+            self._locks.begin_step()
             await self._run_and_store(name, function, encode)
         except BaseException as error:
             if isinstance(error, Exception) or is_exit_of_handler(error):
