@@ -189,6 +189,9 @@ func (a *App) newRun(ctx context.Context, client *Client, o RunOptions) (*appRun
 	case o.Concurrency < 0:
 		return nil, invalid("Concurrency is negative")
 	}
+	if err := checkUnit("Grace", o.Grace); err != nil {
+		return nil, err
+	}
 	o.Concurrency = min(cmp.Or(o.Concurrency, 1), math.MaxInt32/2) // Lent slots are added to it.
 	o.Grace = cmp.Or(o.Grace, defaultGrace)
 	a.mu.Lock()

@@ -52,15 +52,10 @@ func (o HandlerOptions) withDefaults(defaults HandlerOptions, slots int) Handler
 }
 
 func (o HandlerOptions) check() error {
-	switch {
-	case o.Concurrency < 0:
+	if o.Concurrency < 0 {
 		return invalid("Concurrency is negative")
-	case o.Lease < time.Millisecond, o.TimeLimit != 0 && o.TimeLimit < time.Millisecond:
-		return invalid("Lease or TimeLimit is below 1 ms; give a time such as 30*time.Second")
-	case o.LockWait != 0 && o.LockWait < time.Millisecond:
-		return invalid("LockWait is %v; give a time such as 2*time.Second", o.LockWait)
 	}
-	return nil
+	return cmp.Or(checkSetting("Lease", o.Lease), checkSetting("TimeLimit", o.TimeLimit), checkSetting("LockWait", o.LockWait))
 }
 
 // handleJob returns the result to store, or "".

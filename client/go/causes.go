@@ -36,4 +36,6 @@ const (
 	CauseNodeSessionEnded Cause = "node_session_ended"
 	// The node does not know the command, or its arguments are wrong.
 	CauseBadSyntax Cause = "bad_syntax"
+	// Two clients in a row could not compute the value for which GETV FILL has waited.
+	CauseFillFailed Cause = "fill_failed"
 )

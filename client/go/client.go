@@ -1,12 +1,15 @@
 // Package quorate is the client of Quorate: replicated locks, queues and keys.
 //
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
-// It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
-// and a [Task] also has their results. An [App] runs the handlers of tasks and topics. The cluster must run
-// Quorate 0.9.0 or later.
+// It has keys, hashes, transactions ([Tx]), locks ([Lock]), elections and rate limits. A [Topic] has typed
+// jobs, and a [Task] also has their results. An [App] runs the handlers of tasks and topics. The cluster must
+// run Quorate 0.9.0 or later.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
 // fields to structs, so name the fields that you set.
+//
+// Write each duration with its unit, as in 30*time.Second. Go reads a bare number as nanoseconds, so the
+// usual ones, such as 3600 and 3_600_000, are refused with [ErrInvalid].
 package quorate
 
 import (
@@ -114,6 +117,9 @@ func New(url string, options *Options) (*Client, error) {
 	case t.exposesPassword():
 		return nil, invalid("the password would go to another machine in plain text; " +
 			"use quorates:// for TLS, or add ?tls=off to the URL if the network is safe")
+	}
+	if err := checkUnit("RetryFor", o.RetryFor); err != nil {
+		return nil, err
 	}
 	t.database = cmp.Or(o.Database, t.database)
 	o.RetryFor, o.Hooks, o.TLS = cmp.Or(o.RetryFor, 30*time.Second), slices.Clone(o.Hooks), o.TLS.Clone()

@@ -2,6 +2,7 @@ package quorate_test
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf16"
 
 	quorate "github.com/quorate/quorate/client/go"
 	"github.com/quorate/quorate/client/go/quoratetest"
@@ -133,6 +135,22 @@ func TestTLSAndLogin(t *testing.T) {
 	}, untilEmpty), nil)
 	equal(t, must(handle.State(ctx)), quorate.JobDone)
 	equal(t, must(must(task.Submit(ctx, 1, nil)).Cancel(ctx, nil)), true)
+}
+
+func TestACAFileWorksAsWindowsSavesIt(t *testing.T) {
+	t.Parallel()
+	_, url, trusting := startSecureNode(t)
+	pem := "\ufeff" + strings.ReplaceAll(string(must(os.ReadFile(trusting.CAFile))), "\n", "\r\n")
+	units := utf16.Encode([]rune(pem))
+	for _, text := range [][]byte{
+		[]byte(pem), []byte("Zürich\r\n" + pem),
+		must(binary.Append(nil, binary.LittleEndian, units)), must(binary.Append(nil, binary.BigEndian, units)),
+	} {
+		is(t, os.WriteFile(trusting.CAFile, text, 0o600), nil)
+		connect(t, url, trusting)
+	}
+	is(t, os.WriteFile(trusting.CAFile, []byte("\x30\x82\x01"), 0o600), nil)
+	is(t, errOf(quorate.New(url, trusting)), quorate.ErrInvalid, "PEM")
 }
 
 // It is not parallel, because it looks at all goroutines.

@@ -1,11 +1,10 @@
 package quorate
 
-// Invalidate writes a marker beside the key. A computation stores its value only if the version of the
-// marker is still the one from its start. docs/coding/writing-a-library.md has the rules.
+// A computation stores its value with the ticket of its fill, which each write of the key revokes.
+// docs/coding/writing-a-library.md has the rules.
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -17,53 +16,67 @@ const (
 )
 
 // GetOrCompute returns the value of a key. If it is missing, one caller in the cluster computes it
-// while the others wait. After an error or 10 s, the next one computes too. The first value is
-// stored, and expires after ttl unless that is 0. A computation during which [Client.Invalidate] was
-// called stores nothing. Nor does one that finds the cluster full. Both still return their value.
+// while the others wait. After 10 s, the next one computes too. The first value is stored, and expires
+// after ttl unless that is 0.
+//
+// A computation stores nothing if the key was written or deleted meanwhile, if the leader has changed, or
+// if the cluster is full. It still returns its value.
+//
+// An error of compute goes to its caller, and the next one computes. After two errors in a row, all
+// that wait get a [*ServerError] with [CauseFillFailed]. A panic counts as an error.
 func (c *Client) GetOrCompute(
 	ctx context.Context, key string, ttl time.Duration, compute func(context.Context) ([]byte, error),
 ) ([]byte, error) {
-	fill := read("GETV", key, "FILL", millis(fillWithin)).waiting()
-	reply, err := c.send(ctx, fill)
-	if value := keyState(reply).Value; value != nil {
-		return value, nil
+	switch err := checkUnit("ttl", ttl); {
+	case err != nil:
+		return nil, err
+	case ttl < 0:
+		return nil, invalid("ttl is negative; give a time such as time.Hour, or 0 for a value that never expires")
+	case compute == nil:
+		return nil, invalid("the function that computes the value is nil")
 	}
-	isStored := false
+	fill := read("GETV", key, "FILL", millis(fillWithin), "TICKET").waiting()
+	reply, err := c.send(ctx, fill)
+	if value := keyState(reply).Value; value != nil || err != nil {
+		c.cancelLateFill(fill)
+		return value, err
+	}
+	isComputed, isAnswered := false, false
 	defer func() {
-		if !isStored {
-			c.work.start(func() {
-				late, _ := fill.lateReply()
-				if wire.At(reply, 2) == int64(1) || wire.At(late, 2) == int64(1) {
-					<-fill.conn.command("CANCEL", "FILL", key).done
-				}
-			})
+		// This is queued before the call returns, so the caller's next attempt cannot overtake it.
+		if !isAnswered {
+			fill.conn.command(with([]string{"CANCEL", "FILL", key}, !isComputed && ctx.Err() == nil, "FAILED")...)
 		}
 	}()
-	if err != nil {
-		return nil, err
-	}
-	marker := markerOf(key)
-	before, err := c.GetVersioned(ctx, marker)
-	if err != nil && !isMarkerUnusable(err) {
-		return nil, err
-	}
 	value, err := compute(ctx)
-	if err != nil {
+	if isComputed = err == nil; !isComputed {
 		return nil, err
 	}
-	words := append(setWords(key, value, SetOptions{TTL: ttl, IfAbsent: true}), "GET")
-	earlier, err := c.setUnlessChanged(ctx, marker, before.Version, words)
-	if errors.Is(err, ErrConflict) || errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) {
-		return value, nil
-	}
-	if isStored = err == nil; !isStored || earlier != nil {
-		return earlier, err
+	// A ticket stores only once, so the SET needs no session.
+	set := with([]string{"SET", key, string(value), "TICKET", decimal(ticketIn(reply))}, ttl != 0, "PX", millis(ttl))
+	_, err = c.send(ctx, &request{words: set, lane: dataLane, reportsFullDisk: true})
+	if isAnswered = err == nil; !isAnswered && !lacksRoom(err) {
+		return nil, err
 	}
 	return value, nil
 }
 
-// Invalidate deletes a key, so that no running [Client.GetOrCompute] can store an old value in it.
-// Call it after the source of the value has changed. It leaves a small key for a day.
+func ticketIn(reply any) int64 { return wire.As[int64](wire.At(reply, 2)) }
+
+// cancelLateFill passes the turn on if a GETV gets it after its caller has left.
+func (c *Client) cancelLateFill(r *request) {
+	if r.abandoned == nil {
+		return
+	}
+	c.work.start(func() {
+		if late, _ := r.lateReply(); ticketIn(late) != 0 {
+			<-r.conn.command("CANCEL", "FILL", r.words[1]).done
+		}
+	})
+}
+
+// Invalidate is like [Client.Delete], which keeps each running [Client.GetOrCompute] from storing an old
+// value. It also stops the computations of libraries up to 0.8.0, and for that leaves a small key for a day.
 func (c *Client) Invalidate(ctx context.Context, key string) error {
 	var tx Tx
 	tx.Delete(key)
@@ -72,33 +85,10 @@ func (c *Client) Invalidate(ctx context.Context, key string) error {
 	return err
 }
 
-// setUnlessChanged sends a SET with the option GET. It returns ErrConflict if the marker has changed.
-func (c *Client) setUnlessChanged(ctx context.Context, marker string, version int64, set []string) ([]byte, error) {
-	var tx Tx
-	tx.Watch(marker, version)
-	r, _ := tx.request(set)
-	r.resend = inSession
-	replies, err := c.exec(ctx, r)
-	if isMarkerUnusable(err) {
-		return call[[]byte](ctx, c, write(set...))
-	}
-	if err != nil {
-		return nil, err
-	}
-	reply := wire.At(replies, 0)
-	return wire.As[[]byte](reply), wire.As[error](reply)
-}
-
 // markerOf returns a name that has the shard of the key, and the prefix of its user.
 func markerOf(key string) string {
 	if wire.Tag(key) == key {
 		key += "{" + key + "}"
 	}
 	return key + ":invalidated"
-}
-
-// isMarkerUnusable reports whether the user's rights or the key's name allow no marker. Invalidate
-// then fails too.
-func isMarkerUnusable(err error) bool {
-	return codeOf(err) == "NOPERM" || codeOf(err) == "CROSSSLOT" || errors.Is(err, ErrTooLarge)
 }

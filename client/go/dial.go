@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
@@ -39,11 +40,16 @@ func (c *Client) tlsConfig() (*tls.Config, error) {
 			return nil, fmt.Errorf("cannot read the CA file: %w", err)
 		}
 		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("the CA file %s has no certificate; use the cluster's ca.pem", file)
+		if !config.RootCAs.AppendCertsFromPEM(onlyASCII(pem)) {
+			return nil, fmt.Errorf("the CA file %s has no certificate in the PEM format; use the cluster's ca.pem", file)
 		}
 	}
 	return config, nil
+}
+
+// onlyASCII decodes PEM as Windows saves it: in UTF-16, or with a byte order mark. PEM itself is ASCII.
+func onlyASCII(text []byte) []byte {
+	return slices.DeleteFunc(text, func(b byte) bool { return b == 0 || b > unicode.MaxASCII })
 }
 
 // dial returns a socket, and the stream on it that is ready for requests.

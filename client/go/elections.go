@@ -33,7 +33,7 @@ func memberRequest(name, address string, options *MemberOptions) lockRequest {
 // until [Lock.Context] ends, and resign with [Lock.Unlock].
 func (c *Client) Campaign(ctx context.Context, name, address string, options *MemberOptions) (*Lock, error) {
 	q := memberRequest(name, address, options)
-	q.isStandby = true
+	q.isStandby, q.outer = true, c.outerLocks(ctx)
 	return c.lock(ctx, q)
 }
 
@@ -46,7 +46,8 @@ func (c *Client) Leader(ctx context.Context, name string) (Member, error) {
 	return Member{}, cmp.Or(err, ErrNotFound)
 }
 
-// Members returns the first 1,000 members of a service, the oldest first.
+// Members returns the first 1,000 members of a service, the oldest first. If several have one address,
+// as after a restart, it lists only the newest. Members with the empty address are all listed.
 func (c *Client) Members(ctx context.Context, name string) ([]Member, error) {
 	reply, err := c.send(ctx, read("LOCKINFO", name))
 	return membersIn(reply), err
@@ -59,7 +60,13 @@ func leaderIn(reply any) *Member {
 	return nil
 }
 
-func membersIn(reply any) []Member { return holders(reply, "shared") }
+func membersIn(reply any) []Member {
+	members, newest := holders(reply, "shared"), map[string]int64{}
+	for _, member := range members {
+		newest[member.Address] = member.Token
+	}
+	return slices.DeleteFunc(members, func(m Member) bool { return m.Address != "" && m.Token != newest[m.Address] })
+}
 
 func holders(reply any, mode string) (members []Member) {
 	for _, row := range wire.As[[]any](wire.As[wire.Map](reply).Get("holders")) {
@@ -84,8 +91,9 @@ type Membership struct {
 // outage takes the membership, the client restores it.
 func (c *Client) Join(ctx context.Context, name, address string, options *MemberOptions) (*Membership, error) {
 	q := memberRequest(name, address, options)
-	if q.Shared = true; q.TTL < time.Millisecond {
-		return nil, invalid("the TTL of a member is %v; give one such as 10*time.Second", q.TTL)
+	q.Shared = true
+	if err := checkSetting("TTL", q.TTL); err != nil {
+		return nil, err
 	}
 	if !c.work.enter() {
 		return nil, ErrClosed

@@ -37,7 +37,7 @@ var (
 	ErrLockLost = errors.New("quorate: the lock is lost")
 	// ErrFenced means that a write was refused, because its lock is not held any more.
 	ErrFenced = errors.New("quorate: the fencing token is stale")
-	// ErrDeadlock means that owners would wait for each other. Release the owner's other locks.
+	// ErrDeadlock means that holders of locks would wait for each other. Release the outer locks, and start again.
 	ErrDeadlock = errors.New("quorate: deadlock")
 	// ErrJobLost is the cause of a handler's context if its job can no longer commit.
 	ErrJobLost = errors.New("quorate: the job is lost to this worker")

@@ -51,8 +51,9 @@ func hashState(reply any) Versioned[map[string][]byte] {
 }
 
 func hashFields(reply any) map[string][]byte {
-	fields := map[string][]byte{}
-	for _, field := range wire.As[wire.Map](reply) {
+	pairs := wire.As[wire.Map](reply)
+	fields := make(map[string][]byte, len(pairs))
+	for _, field := range pairs {
 		fields[string(field.Name)] = wire.As[[]byte](field.Value)
 	}
 	return fields

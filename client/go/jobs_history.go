@@ -97,6 +97,9 @@ type HistoryFilter struct {
 // History yields the events that match, the newest first. An error is the last element. A topic has
 // events only while [TopicSettings.History] is set.
 func (t *Topic[T]) History(ctx context.Context, f HistoryFilter) iter.Seq2[JobEvent, error] {
+	if err := cmp.Or(checkTime("Since", f.Since), checkTime("Until", f.Until)); err != nil {
+		return failing[JobEvent](err)
+	}
 	options := with(nil, f.Job != 0, "JOB", decimal(f.Job))
 	options = with(options, f.Name != "", "NAME", f.Name)
 	options = with(options, f.Tenant != "", "TENANT", f.Tenant)
@@ -107,9 +110,6 @@ func (t *Topic[T]) History(ctx context.Context, f HistoryFilter) iter.Seq2[JobEv
 	options = with(options, !f.Until.IsZero(), "UNTIL", unixMsFrom(f.Until))
 	return t.client.events(ctx, t.name, options...)
 }
-
-// unixMsFrom returns the first whole millisecond that is not before a time.
-func unixMsFrom(at time.Time) string { return decimal(max(at.Add(time.Millisecond-1).UnixMilli(), 0)) }
 
 // History is like [Topic.History], for the events of this job.
 func (h *Handle[R]) History(ctx context.Context) iter.Seq2[JobEvent, error] {
@@ -267,12 +267,14 @@ func timeIn(row wire.Map, field string) time.Time {
 }
 
 func historyWords(events int, lifetime time.Duration) ([]string, error) {
-	switch {
+	switch err := checkSetting("HistoryFor", lifetime); {
+	case err != nil:
+		return nil, err
 	case events == 0 && lifetime == 0:
 		return nil, nil
 	case events == -1 && lifetime == 0:
 		return []string{"HISTORY", "OFF"}, nil
-	case events > 0 && lifetime >= time.Millisecond:
+	case events > 0 && lifetime > 0:
 		return []string{"HISTORY", decimal(events), millis(lifetime)}, nil
 	}
 	return nil, invalid("History is %d and HistoryFor is %v; set both, such as 100_000 and 24*time.Hour, "+

@@ -64,20 +64,24 @@ func versionIn(reply any) int64 { return wire.As[int64](wire.At(reply, 1)) }
 
 // Set writes a key. It returns [ErrConflict] if a condition of the options does not hold.
 func (c *Client) Set(ctx context.Context, key string, value []byte, options *SetOptions) error {
-	reply, err := c.send(ctx, write(setWords(key, value, orZero(options))...))
+	words, err := setWords(key, value, orZero(options))
+	if err != nil {
+		return err
+	}
+	reply, err := c.send(ctx, write(words...))
 	if err == nil && reply == nil {
 		return ErrConflict
 	}
 	return err
 }
 
-func setWords(key string, value []byte, o SetOptions) []string {
+func setWords(key string, value []byte, o SetOptions) ([]string, error) {
 	words := with([]string{"SET", key, string(value)}, o.TTL != 0, "PX", millis(o.TTL))
 	words = with(words, o.KeepTTL, "KEEPTTL")
 	words = with(words, o.IfAbsent, "NX")
 	words = with(words, o.IfExists, "XX")
 	words = with(words, o.IfVersion != nil, "IFVER", decimal(orZero(o.IfVersion)))
-	return append(words, o.Fence.fence()...)
+	return append(words, o.Fence.fence()...), checkUnit("TTL", o.TTL)
 }
 
 // SetMany writes keys, atomically within each shard.
@@ -89,7 +93,8 @@ func (c *Client) SetMany(ctx context.Context, values map[string][]byte) error {
 	return err
 }
 
-// Delete deletes keys, atomically within each shard. It returns how many existed.
+// Delete deletes keys, atomically within each shard. It returns how many existed. A running
+// [Client.GetOrCompute] of such a key stores nothing.
 func (c *Client) Delete(ctx context.Context, keys ...string) (int, error) {
 	if len(keys) == 0 {
 		return 0, nil
@@ -113,6 +118,9 @@ func (c *Client) Increment(ctx context.Context, key string, by int64) (int64, er
 
 // Expire lets a key expire after ttl, and reports whether it existed. 0 or less deletes it.
 func (c *Client) Expire(ctx context.Context, key string, ttl time.Duration) (bool, error) {
+	if err := checkUnit("ttl", ttl); err != nil {
+		return false, err
+	}
 	return asBool(c.send(ctx, write("PEXPIRE", key, millis(ttl))))
 }
 
@@ -131,6 +139,9 @@ func (c *Client) TTL(ctx context.Context, key string) (time.Duration, error) {
 // Scan yields the keys that match a pattern such as "user:*". It finds each key that exists during
 // the whole scan, perhaps twice. An error is the last element.
 func (c *Client) Scan(ctx context.Context, pattern string) iter.Seq2[string, error] {
+	if pattern == "" {
+		return failing[string](invalid(`the pattern is empty; "*" matches all keys`))
+	}
 	return pages(ctx, c, wire.Text, func(cursor string) *request { return scan(cursor, pattern) })
 }
 

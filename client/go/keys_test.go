@@ -26,6 +26,13 @@ func pull[T any](t *testing.T, states iter.Seq2[T, error]) func() T {
 	}
 }
 
+func firstError[T any](states iter.Seq2[T, error]) error {
+	for _, err := range states {
+		return err
+	}
+	return nil
+}
+
 func TestKeys(t *testing.T) {
 	q := client(t)
 	is(t, errOf(q.Get(ctx, "k")), quorate.ErrNotFound)
@@ -46,6 +53,24 @@ func TestKeys(t *testing.T) {
 	equal(t, []any{must(q.Do(ctx, "TYPE", "k")), must(q.Do(ctx, "TYPE", "missing"))}, []any{"string", "none"})
 	is(t, errOf(q.Do(ctx, "multi")), quorate.ErrInvalid, "Commit")
 	equal(t, errors.As(errOf(q.Do(ctx, "NONSENSE")), new(*quorate.ServerError)), true)
+}
+
+func TestAMissingArgumentIsNotTakenForAnother(t *testing.T) {
+	q, _ := onSharedNode(t)
+	name := newTopic(t)
+	is(t, firstError(q.Scan(ctx, "")), quorate.ErrInvalid, `"*"`)
+	task := quorate.DefineTask[int, int](name, forADay).On(q)
+	id := must(task.Submit(ctx, 1, nil)).ID()
+	says(t, task.PauseTenant(ctx, ""), "empty")
+	says(t, task.ConfigureTenant(ctx, "", quorate.TenantSettings{MaxLength: 5}), "empty")
+	says(t, errOf(q.Lock(ctx, "", nil)), "empty")
+	is(t, task.Work(ctx, func(context.Context, *job) (int, error) { return 7, nil }, untilEmpty), nil)
+	equal(t, must(task.Handle(id).Result(ctx)), 7)
+	equal(t, errOf(task.Handle(0).Result(within(t, patience))) == nil, false)
+}
+
+func TestDoWritesFloatsWithoutAnExponent(t *testing.T) {
+	equal(t, string(must(q.Do(ctx, "ECHO", float32(1e6))).([]byte)), "1000000")
 }
 
 func TestKeysInSeveralShards(t *testing.T) {
@@ -126,12 +151,14 @@ func TestAKeyWithoutAMarkerIsComputedButNotInvalidated(t *testing.T) {
 	}
 }
 
-func TestAKeyThatBecomesAHashDuringItsComputationIsAnError(t *testing.T) {
+func TestAKeyThatBecomesAHashDuringItsComputationStaysOne(t *testing.T) {
 	q := client(t)
-	_, err := q.GetOrCompute(ctx, "k", 0, func(context.Context) ([]byte, error) {
+	value, err := q.GetOrCompute(ctx, "k", 0, func(context.Context) ([]byte, error) {
 		return []byte("v"), errOf(q.Do(ctx, "HSET", "k", "a", "1"))
 	})
-	equal(t, err.(*quorate.ServerError).Code, "WRONGTYPE")
+	equal(t, string(must(value, err)), "v")
+	equal(t, string(must(q.GetField(ctx, "k", "a"))), "1")
+	equal(t, errOf(q.GetOrCompute(ctx, "k", 0, computing("v"))).(*quorate.ServerError).Code, "WRONGTYPE")
 }
 
 func TestFollow(t *testing.T) {

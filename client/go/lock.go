@@ -21,8 +21,7 @@ type LockOptions struct {
 	Shared bool
 	// Slots makes the lock a semaphore with this number of holders.
 	Slots int
-	// Owner is random by default. If one unit of work takes several locks, pass the [Lock.Owner] of
-	// the first, so that the cluster detects a deadlock. Clients with equal owners share a lock.
+	// Owner is random by default. Clients with equal owners share a lock.
 	Owner string
 }
 
@@ -40,21 +39,30 @@ type Lock struct {
 	lease       lease
 	isReleased  atomic.Bool
 	endsWithJob bool
-	mode        lockMode // Only of a job's lock.
+	mode        lockMode
 }
 
 // Lock waits for a lock, in the order of arrival. The context limits only the wait. If the call
 // fails, the client withdraws the request in the background. Locks are not reentrant.
 //
+// To take a lock inside another one, pass the outer [Lock.Context], or a context that is derived from it.
+// If holders then would wait for each other, one gets [ErrDeadlock] at once. A handler's context does the
+// same for the locks of its job. Work that the holder does not wait for needs another context.
+//
 // In a handler, use [Delivery.Lock] to guard [Delivery.Tx]. If that is written under this lock, or writes a key
 // that was last read under it, a release before the commit makes the job a dead letter.
 func (c *Client) Lock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
-	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), wait: lockWait, taker: handlerOf(ctx)})
+	return c.lockOfCaller(ctx, name, options, lockWait)
 }
 
 // TryLock is like [Client.Lock], but returns [ErrLocked] instead of waiting.
 func (c *Client) TryLock(ctx context.Context, name string, options *LockOptions) (*Lock, error) {
-	return c.lock(ctx, lockRequest{name: name, LockOptions: orZero(options), taker: handlerOf(ctx)})
+	return c.lockOfCaller(ctx, name, options, 0)
+}
+
+func (c *Client) lockOfCaller(ctx context.Context, name string, options *LockOptions, wait time.Duration) (*Lock, error) {
+	q := lockRequest{name: name, LockOptions: orZero(options), wait: wait, taker: handlerOf(ctx), outer: c.outerLocks(ctx)}
+	return c.lock(ctx, q)
 }
 
 // Context returns a context that ends when the lock is released or lost. After a loss, its cause is
@@ -150,7 +158,8 @@ type lockRequest struct {
 	wait        time.Duration // Of one attempt. With 0, there is only one.
 	isStandby   bool
 	endsWithJob bool
-	taker       any // See handlerOf.
+	taker       any     // See handlerOf.
+	outer       []*Lock // See outerLocks.
 }
 
 func (q *lockRequest) words() []string {
@@ -169,9 +178,10 @@ func newOwner() string {
 }
 
 func (c *Client) lock(ctx context.Context, q lockRequest) (*Lock, error) {
-	if q.TTL = cmp.Or(q.TTL, 30*time.Second); q.TTL < time.Millisecond {
-		return nil, invalid("the TTL of a lock is %v; give one such as 10*time.Second", q.TTL)
+	if err := cmp.Or(checkSetting("TTL", q.TTL), q.checkOuterLocks()); err != nil {
+		return nil, err
 	}
+	q.TTL = cmp.Or(q.TTL, 30*time.Second)
 	if !c.work.enter() {
 		return nil, ErrClosed
 	}
@@ -186,14 +196,14 @@ func (c *Client) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Lock{claim: claim{q.name, q.Owner}, token: token, endsWithJob: q.endsWithJob}
+	l := &Lock{claim: claim{q.name, q.Owner}, token: token, endsWithJob: q.endsWithJob, mode: q.mode()}
 	// A semaphore admits several writers, so no update relies on it.
 	if q.taker != nil && q.Slots <= 1 {
 		locksOfHandlers.Store(l, q.taker)
 	}
 	l.lease = lease{client: c, ttl: q.TTL, trusted: q.TTL / 10 * 9, lost: ErrLockLost}
 	l.lease.renewal = func() []string { return q.renewal(token) }
-	l.lease.ctx, l.lease.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.lease.ctx, l.lease.cancel = context.WithCancelCause(withOuterLocks(context.WithoutCancel(ctx), append(q.outer, l)))
 	l.lease.keep(begunAt, begunAt.Add(l.lease.trusted))
 	if c.locks.add(l); c.open.Err() != nil {
 		l.release(ctx)
@@ -212,7 +222,9 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 	for mayHold := false; ; {
 		// A repetition keeps the place in the line. If this process freezes, the place ends.
 		r := &request{lane: leaseLane, waits: q.wait > 0, repeatAfter: q.wait / 2}
-		r.words = with(q.words(), r.waits, "WAIT", millis(q.wait))
+		if r.words = q.words(); r.waits {
+			r.words = append(append(r.words, "WAIT", millis(q.wait)), q.within()...)
+		}
 		token, err := call[int64](ctx, c, r)
 		isHeld, begunAt := token != 0, r.sentAt
 		mayHold = mayHold || isHeld || r.mayHaveRun

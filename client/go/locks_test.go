@@ -145,6 +145,21 @@ func TestElectionsAndMembers(t *testing.T) {
 	equal(t, members()[0].Address, "b")
 }
 
+func TestAMemberThatRestartsAtItsAddressIsListedOnce(t *testing.T) {
+	q, _ := onSharedNode(t)
+	name := newTopic(t)
+	for _, address := range []string{"a:1", "", "b:1", "a:1", "", "a:1"} {
+		must(q.Join(ctx, name, address, nil))
+	}
+	members := must(q.Members(ctx, name))
+	var addresses []string
+	for _, member := range members {
+		addresses = append(addresses, member.Address)
+	}
+	equal(t, addresses, []string{"", "b:1", "", "a:1"})
+	equal(t, pull(t, q.FollowMembers(ctx, name))(), members)
+}
+
 func TestAFencedWriteAfterTheLossOfAJobsLockIsNoFailure(t *testing.T) {
 	q := client(t)
 	for _, place := range []string{"handler", "step"} {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -117,6 +118,22 @@ func TestAJobForATransactionThatHasCommittedIsRefused(t *testing.T) {
 		return nil
 	})
 	is(t, quorate.NewTopic[int](q, "late").PublishTx(ctx, tx, 1, nil), quorate.ErrInvalid, "after the handler had returned")
+}
+
+func TestEachCommandOfAStrayGoroutineIsCommittedOrReported(t *testing.T) {
+	q, log := onSharedNode(t)
+	const jobs = 300
+	name := newTopic(t)
+	topic := quorate.NewTopic[int](q, name)
+	publishMany(q, topic, jobs)
+	must(q.Increment(ctx, name, 0))
+	var strays sync.WaitGroup
+	is(t, topic.Work(ctx, func(_ context.Context, job intJob) error {
+		strays.Go(func() { job.Tx().Increment(name, 1) })
+		return nil
+	}, untilEmpty), nil)
+	strays.Wait()
+	equal(t, must(q.Increment(ctx, name, 0))+int64(log.count(`level=ERROR msg="quorate: a command for job.Tx came after`)), jobs)
 }
 
 func TestAProgramThatDiesJustBeforeTheStopIsNoFailure(t *testing.T) {

@@ -48,7 +48,9 @@ func (c *Client) Do(ctx context.Context, command string, args ...any) (any, erro
 		} else if !wire.Writes[words[0]] {
 			r.resend = never
 		}
-		reply, err = c.send(ctx, r)
+		if reply, err = c.send(ctx, r); words[0] == "GETV" && r.waits {
+			c.cancelLateFill(r)
+		}
 	}
 	return exported(reply), err
 }
@@ -94,8 +96,10 @@ func toWords(command string, args []any) ([]string, error) {
 			words = append(words, arg)
 		case []byte:
 			words = append(words, string(arg))
-		case int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32:
+		case int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64:
 			words = append(words, fmt.Sprint(arg))
+		case float32:
+			words = append(words, strconv.FormatFloat(float64(arg), 'f', -1, 32))
 		case float64:
 			words = append(words, strconv.FormatFloat(arg, 'f', -1, 64))
 		default:

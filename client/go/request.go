@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strconv"
 	"time"
 
@@ -354,15 +353,6 @@ func sizeOf(words []string) (size int) {
 }
 
 func decimal[N int | int64](number N) string { return strconv.FormatInt(int64(number), 10) }
-
-// millis rounds away from 0, which often means "never" or "at once".
-func millis(d time.Duration) string {
-	return decimal(d.Milliseconds() + int64(cmp.Compare(d%time.Millisecond, 0)))
-}
-
-func fromMillis(ms int64) time.Duration {
-	return time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
-}
 
 // with appends an option if the condition holds.
 func with(words []string, condition bool, option ...string) []string {

@@ -107,12 +107,12 @@ func (s Schedule) rule() (r rule, err error) {
 		r = rule{Cron: cron.Portable(s.Cron), TimeZone: cmp.Or(s.TimeZone, "UTC")}
 		_, err = r.next(time.Now().UnixMilli())
 		return r, err
-	case s.Cron != "" || s.Every < time.Millisecond:
+	case s.Cron != "" || s.Every <= 0:
 		return r, invalid("the schedule %q needs either Cron, or Every of at least 1 ms", s.Name)
 	case cmp.Or(s.TimeZone, "UTC") != "UTC":
 		return r, invalid("Every has no time zone; for a local time of day, use Cron")
 	}
-	return rule{Every: (s.Every - 1).Milliseconds() + 1}, nil
+	return rule{Every: (s.Every - 1).Milliseconds() + 1}, checkSetting("Every", s.Every)
 }
 
 // next returns the first time of the rule that is later than after.

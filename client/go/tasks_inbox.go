@@ -46,6 +46,9 @@ func receive[M any](
 ) (message M, found *JobEntry, err error) {
 	awaited := with([]string{"INBOX", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))
 	err = job.callSteps(ctx, kind, []string{name}, func(s *stepCalls) error {
+		if err := s.checkUnit(name, timeout); err != nil {
+			return err
+		}
 		err := s.wait(ctx, kind, with(awaited, kind == closeCall, "CLOSE")...)
 		if found = s.store.entry("receive", name); err != nil || !found.hasMessage() {
 			return err

@@ -62,10 +62,10 @@ func (d declaration) check() error {
 	if wire.TopicName(d.topic) != d.topic {
 		return invalid("the topic of a task must not end with .dlq; use NewTopic for dead letters")
 	}
-	if d.keep < time.Millisecond || d.keep > delayMax {
+	if d.keep <= 0 || d.keep > delayMax {
 		return invalid("the task %q has a Keep of %v; use 1 ms to 400 days, at least as long as its senders retry", d.topic, d.keep)
 	}
-	return nil
+	return checkSetting("Keep", d.keep)
 }
 
 func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {

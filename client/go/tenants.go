@@ -39,6 +39,9 @@ func throttleWords(rate int, per time.Duration, maxLeased int) ([]string, error)
 	if per != 0 && rate == 0 {
 		return nil, invalid("RatePer needs Rate")
 	}
+	if err := checkSetting("RatePer", per); err != nil {
+		return nil, err
+	}
 	if min(rate, maxLeased) < -1 {
 		return nil, invalid("Rate or MaxLeased is below -1; use -1 to remove the limit")
 	}

@@ -165,6 +165,10 @@ func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
 	if o.Name != "" && (o.ID != "" || o.Unique != "") {
 		return outgoing{}, invalid("Name excludes ID and Unique; the name alone prevents duplicates")
 	}
+	err = cmp.Or(checkUnit("Delay", o.Delay), checkTime("At", o.At), checkUnit("TTL", o.TTL), checkUnit("ResultTTL", o.ResultTTL))
+	if err != nil {
+		return outgoing{}, err
+	}
 	stored, err := encodeBody(t.codec(), subject{use: asBody}, body)
 	if err != nil {
 		return outgoing{}, err
@@ -176,7 +180,7 @@ func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
 	words = with(words, o.Tenant != "", "TENANT", o.Tenant)
 	words = with(words, o.Priority != nil, "PRIORITY", decimal(orZero(o.Priority)))
 	words = with(words, o.Delay > 0, "DELAY", millis(o.Delay))
-	words = with(words, !o.At.IsZero(), "AT", decimal(max(o.At.UnixMilli(), 1)))
+	words = with(words, !o.At.IsZero(), "AT", unixMsFrom(o.At))
 	words = with(words, o.TTL != 0, "TTL", millis(o.TTL))
 	words = append(words, o.Fence.fence()...)
 	headers := map[string]string{}
@@ -271,11 +275,17 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	if s.MaxCrashes < -1 {
 		return invalid("MaxCrashes is %d; use 3 to 1000, or -1 to remove the limit", s.MaxCrashes)
 	}
-	if s.DeadTTL != 0 && s.DeadTTL != -1 && s.DeadTTL < time.Millisecond {
+	if s.DeadTTL < -1 {
 		return invalid("DeadTTL is %v; give a time such as 30*24*time.Hour, or -1 to keep dead letters", s.DeadTTL)
+	}
+	if err := cmp.Or(checkSetting("Dedup", s.Dedup), checkSetting("DeadTTL", max(s.DeadTTL, 0))); err != nil {
+		return err
 	}
 	words := with([]string{"QSET", t.name}, len(s.Backoff) > 0, "BACKOFF")
 	for _, delay := range s.Backoff {
+		if err := checkUnit("a delay of Backoff", delay); err != nil {
+			return err
+		}
 		// The cluster takes 0 for "not set", and a worker would then choose its own delays.
 		words = append(words, millis(cmp.Or(delay, time.Millisecond)))
 	}

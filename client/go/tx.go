@@ -62,9 +62,7 @@ var errNilTx = invalid("the transaction is nil; pass new(quorate.Tx)")
 
 // Watch makes the commit fail with [ErrConflict] unless the key or hash still has this version.
 func (tx *Tx) Watch(key string, version int64) {
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	tx.watched = append(tx.watched, key, decimal(version))
+	_ = tx.change(func() { tx.watched = append(tx.watched, key, decimal(version)) })
 }
 
 // Fence makes the commit fail with [ErrFenced] unless the lock is still held. It counts as a
@@ -80,7 +78,7 @@ func (tx *Tx) Fence(lock *Lock) {
 // Set is like [Client.Set]. If a condition does not hold, its reply is nil, and the other commands
 // take effect.
 func (tx *Tx) Set(key string, value []byte, options *SetOptions) {
-	tx.add(setWords(key, value, orZero(options))...)
+	tx.addUnless(setWords(key, value, orZero(options)))
 }
 
 // Delete deletes a key.
@@ -90,7 +88,9 @@ func (tx *Tx) Delete(key string) { tx.add("DEL", key) }
 func (tx *Tx) Increment(key string, by int64) { tx.add("INCRBY", key, decimal(by)) }
 
 // Expire is like [Client.Expire].
-func (tx *Tx) Expire(key string, ttl time.Duration) { tx.add("PEXPIRE", key, millis(ttl)) }
+func (tx *Tx) Expire(key string, ttl time.Duration) {
+	tx.addUnless([]string{"PEXPIRE", key, millis(ttl)}, checkUnit("ttl", ttl))
+}
 
 // SetFields is like [Client.SetFields]. Without fields, it adds no command.
 func (tx *Tx) SetFields(key string, fields map[string][]byte) {
@@ -110,8 +110,11 @@ func (tx *Tx) DeleteFields(key string, fields ...string) {
 func (tx *Tx) IncrementField(key, field string, by int64) { tx.add("HINCRBY", key, field, decimal(by)) }
 
 // Do adds any other command, with arguments as in [Client.Do]. SELECT holds for the later commands.
-func (tx *Tx) Do(command string, args ...any) {
-	if words, err := toWords(command, args); err != nil {
+func (tx *Tx) Do(command string, args ...any) { tx.addUnless(toWords(command, args)) }
+
+// addUnless adds a command, or makes the commit fail with the error.
+func (tx *Tx) addUnless(words []string, err error) {
+	if err != nil {
 		tx.fail(err)
 	} else {
 		tx.add(words...)
@@ -121,25 +124,33 @@ func (tx *Tx) Do(command string, args ...any) {
 func (tx *Tx) add(words ...string) { _ = tx.addCommand(txCommand{words: words}) }
 
 func (tx *Tx) addCommand(command txCommand) error {
-	if tx.job != nil {
-		if err := tx.job.checkNotLate("a command for job.Tx"); err != nil {
-			return err
+	return tx.change(func() {
+		tx.commands = append(tx.commands, command)
+		// The fence of job.Lock is no write.
+		if tx.job != nil && command.words[0] != "FENCE" {
+			tx.clientLocks = tx.job.addClientLocks(tx.clientLocks)
 		}
-	}
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	tx.commands = append(tx.commands, command)
-	// The fence of job.Lock is no write.
-	if tx.job != nil && command.words[0] != "FENCE" {
-		tx.clientLocks = tx.job.addClientLocks(tx.clientLocks)
-	}
-	return nil
+	})
 }
 
 func (tx *Tx) fail(err error) {
+	if err != nil {
+		_ = tx.change(func() { tx.err = cmp.Or(tx.err, err) })
+	}
+}
+
+// change checks under the mutex whether the handler has returned. So each change is either committed or reported.
+func (tx *Tx) change(apply func()) error {
 	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	tx.err = cmp.Or(tx.err, err)
+	isLate := tx.job != nil && tx.job.hasSucceeded.Load()
+	if !isLate {
+		apply()
+	}
+	tx.mu.Unlock()
+	if isLate {
+		return tx.job.checkNotLate("a command for job.Tx")
+	}
+	return nil
 }
 
 // setAside empties the transaction for a step. The returned function makes it as it was before.

@@ -30,7 +30,8 @@ type workerContext struct {
 
 // joinRun takes a context that ends at the stop, and what all workers of the run share.
 func (w *workerContext) joinRun(ctx context.Context, requests *group, cache *entryCache) {
-	w.values = context.WithoutCancel(ctx)
+	// A lock around the run can be released while a handler goes on, so it is no outer lock.
+	w.values = withOuterLocks(context.WithoutCancel(ctx), nil)
 	w.stopping = ctx.Done()
 	w.requests = requests
 	w.entryCache = cache

@@ -25,8 +25,11 @@ func (postponement) Is(target error) bool { return target == ErrPostponed }
 
 // Postpone returns an error for a handler: the job runs again after the delay, without a failure. A
 // delay counts as at most 400 days, with a warning. A negative one means now. The same holds for
-// [RetryAfter].
+// [RetryAfter]. For a delay without a unit, both return [ErrInvalid], which is a failure.
 func Postpone(delay time.Duration) error {
+	if err := checkUnit("the delay of Postpone", delay); err != nil {
+		return err
+	}
 	err := postponement{fmt.Errorf("the job is postponed by %v", delay)}
 	return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: delay}
 }
@@ -34,6 +37,9 @@ func Postpone(delay time.Duration) error {
 // RetryAfter returns an error for a handler: the job fails, and runs again after this delay instead
 // of the topic's backoff.
 func RetryAfter(delay time.Duration, reason error) error {
+	if err := checkUnit("the delay of RetryAfter", delay); err != nil {
+		return errors.Join(err, reason)
+	}
 	return &rules.Outcome{Kind: rules.Retry, Err: cmp.Or(reason, errors.New("the handler has asked for a retry")), Delay: delay}
 }
 

@@ -90,7 +90,8 @@ func (d *Delivery) Client() *Client { return d.lease.client }
 // run twice, but the transaction takes effect once. After a conflict with a watched key, or at a
 // full topic, the job runs again without a failure. [Client.Commit] refuses it.
 //
-// If one of its commands fails, none takes effect, and the job fails.
+// If one of its commands fails, none takes effect, and the job fails. A command that is added after the
+// handler has returned has no effect, and is logged as an error. So wait for each goroutine that adds one.
 func (d *Delivery) Tx() *Tx { return &d.tx }
 
 // OnOutcome calls a function when this delivery has ended, for example to end the span of a trace.
@@ -143,6 +144,7 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if err := d.admit(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errLockAfterEnd, err)
 	}
+	q.outer = d.worker.client.outerLocks(ctx)
 	d.limit.pause()
 	defer d.limit.resume()
 	return d.locks.take(ctx, q, d)

@@ -23,6 +23,7 @@ type jobLocks struct {
 	locks          []*Lock
 	waitEndsAt     atomic.Pointer[time.Time] // Nil unless a call waits; zero if it has no deadline.
 	isOutsideSteps atomic.Bool               // A lock was taken while no step ran.
+	hasDeadlock    atomic.Bool               // A call of take has ended in one.
 	refusal        atomic.Pointer[error]     // The last error of take that came from a full or unavailable cluster.
 }
 
@@ -52,11 +53,12 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, d *Delivery) (*Lock,
 	lock, err := d.waitForLock(ctx, q)
 	if isTransient(err) {
 		j.refusal.Store(&err)
+	} else if errors.Is(err, ErrDeadlock) {
+		j.hasDeadlock.Store(true)
 	}
 	if err != nil {
 		return nil, err
 	}
-	lock.mode = q.mode()
 	j.mu.Lock()
 	j.locks = append(j.locks, lock)
 	j.mu.Unlock()
@@ -141,11 +143,11 @@ func (j *jobLocks) release() {
 
 // explains reports whether an error comes from a deadlock or a lost lock. Neither is the job's fault.
 func (j *jobLocks) explains(err error) bool {
-	for _, lock := range j.held() {
-		switch {
-		case errors.Is(err, ErrDeadlock):
-			return true
-		case errors.Is(err, ErrFenced), errors.Is(err, ErrLockLost):
+	if errors.Is(err, ErrDeadlock) {
+		return !errors.Is(err, errOwnLock) && (j.hasDeadlock.Load() || len(j.held()) > 0)
+	}
+	if errors.Is(err, ErrFenced) || errors.Is(err, ErrLockLost) {
+		for _, lock := range j.held() {
 			// The refusal can arrive before the news of the loss.
 			if isHeld, _ := asBool(j.lease.client.send(context.Background(), cleanup(lock.fence()...))); !isHeld {
 				return true

@@ -129,7 +129,7 @@ func (d *Delivery) checkNotLate(what string) error {
 	}
 	err := fmt.Errorf("%s came after the handler had returned, and has no effect; wait for each goroutine that uses the job", what)
 	if !d.hasWarned.Swap(true) {
-		d.lease.log().WarnContext(d.lease.logContext(), "quorate: "+err.Error())
+		d.lease.log().ErrorContext(d.lease.logContext(), "quorate: "+err.Error())
 	}
 	return invalid("%w", err)
 }

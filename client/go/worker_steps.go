@@ -56,6 +56,9 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 // job then runs again. The context limits only the call, and not the sleep.
 func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duration) error {
 	return d.callSteps(ctx, rules.Wait, []string{name}, func(s *stepCalls) error {
+		if err := s.checkUnit(name, duration); err != nil {
+			return err
+		}
 		return s.wait(ctx, rules.Wait, "SLEEP", name, millis(max(duration, 0)))
 	})
 }
@@ -65,6 +68,9 @@ func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duratio
 // negative timeout is over at once. The context limits only the call, and not the wait.
 func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
 	return valueOf[R](ctx, job, rules.Wait, name, false, func(s *stepCalls) ([]byte, error) {
+		if err := s.checkUnit(name, timeout); err != nil {
+			return nil, err
+		}
 		err := s.wait(ctx, rules.Wait, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
 		if found := s.store.entry("signal", name); err != nil || found.State != "timeout" && string(found.Value) != timedOut {
 			return found.Value, err
@@ -76,6 +82,14 @@ func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout tim
 		}
 		return nil, rejection(fmt.Errorf("%w: %q%s", ErrWaitTimeout, name, note))
 	})
+}
+
+// checkUnit fails the delivery, so that a handler cannot take the error for the end of its wait.
+func (s *stepCalls) checkUnit(name string, d time.Duration) error {
+	if err := checkUnit("its time", d); err != nil {
+		return s.guard.fail("cannot wait for %q: %w", name, err)
+	}
+	return nil
 }
 
 // Spawn publishes a child of a job, once. By default, it has the tenant of its parent. It can have

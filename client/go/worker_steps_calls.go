@@ -180,7 +180,7 @@ func (s *stepCalls) tryStep(ctx context.Context, name string, work func(context.
 		}
 	}()
 	err = aroundStep(ctx, s.hooks, d, name, func(ctx context.Context) error {
-		stored, err := work(ctx)
+		stored, err := work(context.WithValue(ctx, inStepKey{}, d))
 		if err = cmp.Or(err, s.guard.checkOpen()); err != nil {
 			return err
 		}

@@ -5,10 +5,13 @@ package jsonvalue
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	"errors"
 	"math"
 	"reflect"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 )
 
 const (
@@ -18,11 +21,34 @@ const (
 	largeInteger = 1 << 53
 )
 
-// Decode is like json.Unmarshal, with two differences. An integer type also accepts a number such as
-// 3.0. And an `any` gets a json.Number for each large integer:
+var errNoUnicode = errors.New("a string is not valid UTF-8, or has half of a surrogate pair; " +
+	"correct the sender, or read it as a json.RawMessage")
+
+// Decode is like json.Unmarshal, with three differences. An integer type also accepts a number such as
+// 3.0. An `any` gets a json.Number for each large integer:
 // otherwise a job could commit under another id than its publisher has sent.
 // All other numbers stay float64, because programs assert this type.
+// And a string that is no Unicode is an error, where json.Unmarshal would put U+FFFD into it.
 func Decode(text []byte, into any) error {
+	if err := decodeNumbers(text, into); err != nil || isUnicode(text) {
+		return err
+	}
+	// The string does no harm in a json.RawMessage, or in a field that the type lacks.
+	if again, err := json.Marshal(into); err != nil || bytes.Contains(again, []byte(string(utf8.RuneError))) {
+		return errNoUnicode
+	}
+	return nil
+}
+
+// isUnicode takes valid JSON.
+func isUnicode(text []byte) bool {
+	if bytes.Contains(text, []byte(`\u`)) {
+		return jsontext.Value(text).IsValid(jsontext.AllowDuplicateNames(true))
+	}
+	return utf8.Valid(text)
+}
+
+func decodeNumbers(text []byte, into any) error {
 	err := json.Unmarshal(text, into)
 	if err == nil && !hasManyDigits(text) {
 		return nil
@@ -48,7 +74,7 @@ func Decode(text []byte, into any) error {
 		return err
 	}
 	decoded.SetZero()
-	return Decode(rewritten, into)
+	return decodeNumbers(rewritten, into)
 }
 
 // replaceNumbers takes valid JSON. The function gets each number without its sign.

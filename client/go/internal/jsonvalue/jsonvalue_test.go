@@ -258,3 +258,20 @@ func TestAPlainValueWouldPassTheComparison(t *testing.T) {
 		t.Fatalf("only %d values are plain", plain)
 	}
 }
+
+func TestAStringThatIsNoUnicodeIsRefusedUnlessItIsKeptOrIgnored(t *testing.T) {
+	for _, text := range []string{"\"th\xe9\"", `"\ud83d"`, `"\uDE00 "`} {
+		object := []byte(`{"Text":` + text + `,"ID":1.0}`)
+		if Decode(object, new(any)) == nil || Decode(object, new(struct{ Text string })) == nil || Decode([]byte("{"+text+":1}"), new(map[string]int)) == nil {
+			t.Errorf("%q is changed without an error", text)
+		}
+		var raw struct{ Text json.RawMessage }
+		if err := errors.Join(Decode(object, new(struct{ ID int })), Decode(object, &raw)); err != nil || string(raw.Text) != text {
+			t.Errorf("%q gives %q and %v", text, raw.Text, err)
+		}
+	}
+	var texts []string
+	if err := Decode([]byte(`["\ud83d\ude00", "\ufffd", "\\ud83d"]`), &texts); err != nil || texts[0] != "😀" {
+		t.Errorf("got %q and %v", texts, err)
+	}
+}
