@@ -37,6 +37,54 @@ func ExampleClient_Lock() {
 	// Output: <nil>
 }
 
+func ExampleClient_Lock_nested() {
+	from, err := q.Lock(ctx, "{bank}account:1", nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer from.Unlock(ctx)
+	to, err := q.Lock(from.Context(), "{bank}account:2", nil) // ErrDeadlock if its holder waits for account 1.
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer to.Unlock(ctx)
+	fmt.Println("both are locked")
+	// Output: both are locked
+}
+
+func ExampleClient_FollowPrefix() {
+	if err := q.Set(ctx, "config/colour", []byte("green"), nil); err != nil {
+		log.Fatal(err)
+	}
+	for view, err := range q.FollowPrefix(ctx, "config/") { // Now, and after each change.
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("changed %s, deleted %s\n", view.Changed, view.Deleted)
+		if len(view.Values) == 0 {
+			break
+		}
+		q.Delete(ctx, "config/colour")
+	}
+	// Output:
+	// changed map[config/colour:green], deleted []
+	// changed map[], deleted [config/colour]
+}
+
+func ExampleClient_RateLimit() {
+	for range 3 {
+		turn, err := q.RateLimit(ctx, "logins:alice", 2, time.Hour, nil)
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(turn.Allowed, turn.Remaining, turn.RetryAfter.Round(time.Minute))
+	}
+	// Output:
+	// true 1 0s
+	// true 0 0s
+	// false 0 30m0s
+}
+
 func ExampleClient_Campaign() {
 	lead := func(context.Context) { fmt.Println("leading") }
 
