@@ -57,16 +57,7 @@ pub(crate) struct Claim {
 
 impl Claim {
     pub(crate) fn new(client: Client, name: Bytes, lock: Lock, ttl: Duration) -> Self {
-        Self {
-            client,
-            name,
-            lock: lock.ttl(ttl),
-            ttl,
-            is_standby: false,
-            within: Vec::new(),
-            is_in_doubt: false,
-            turn: None,
-        }
+        Self { client, name, lock: lock.ttl(ttl), ttl, is_standby: false, is_in_doubt: false, turn: None }
     }
 
     /// Says that a long wait is intended, so that no alert counts it.
