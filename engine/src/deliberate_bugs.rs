@@ -712,6 +712,14 @@ bugs! {
     SpareKeysKept,
     /// A learner that does not fit takes its snapshot, although the shard does not need it.
     SmallLearnerLimits,
+    /// The bucket of a rate limit is empty after half of its time.
+    BucketEmptiesEarly,
+    /// A leader refuses a repeated RATELIMIT without looking for its stored reply.
+    RepeatedCallRefused,
+    /// A write wakes no GETPREFIX that waits.
+    PrefixWakesNoReader,
+    /// The changes of a prefix lack the deleted keys.
+    PrefixOmitsDeletions,
     /// A learner that its shard needs limits the writes, although it can never hold the data.
     NeededLearnerLimits,
     /// A message file stays as long as any of its messages.

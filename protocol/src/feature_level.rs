@@ -195,6 +195,8 @@ pub enum LevelChange {
     BackupsBlanked,
     /// A transaction that writes is strict if it has a command or an option that Redis lacks.
     OwnTransactionsStrict,
+    /// The commands GETPREFIX and RATELIMIT.
+    PrefixesAndRateLimits,
     /// FETCH and SUB have the option ISOLATE, EXTEND has ALONE and SHARED, and a delivery with FULL
     /// has the field `suspect`. A topic remembers MAXCRASHES OFF.
     SuspectsRunAlone,
@@ -288,6 +290,7 @@ impl LevelChange {
             | Self::KeysUnlimited
             | Self::DowntimeCounted
             | Self::BackupsBlanked
+            | Self::PrefixesAndRateLimits
             | Self::SuspectsRunAlone
             | Self::StopsExcused
             | Self::CrashesSlowGroups

@@ -388,6 +388,15 @@ pub const WAITING_REPLY_SMALL: usize = 2 << 10;
 /// carry that.
 pub const WAITING_REPLY_BYTES_PER_TICK: usize = 2 << 20;
 
+/// The maximum number of keys of a GETPREFIX. Their names and values may have `VALUES_MAX` bytes.
+pub const PREFIX_KEYS_MAX: usize = 65_536;
+/// The leader of a shard keeps the index of a prefix for this many milliseconds after its last use.
+pub const PREFIX_IDLE: u64 = 60_000;
+/// The most memory for the indexes of all prefixes in a shard.
+pub const PREFIX_MEMORY_MAX: usize = 256 << 20;
+/// They may also use only one part in this many of a node's memory.
+pub const PREFIX_MEMORY_PARTS: u64 = 8;
+
 /// The default of the option `cache-max-memory`, which limits the memory for keys that a node
 /// caches.
 pub const CACHE_MEMORY: usize = 256 << 20;

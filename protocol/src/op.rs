@@ -23,8 +23,10 @@ mod list_page;
 mod locks;
 mod members;
 mod needs;
+mod prefixes;
 mod properties;
 mod queues;
+mod rate_limit;
 mod routing;
 mod scripts;
 mod steps;
@@ -58,10 +60,12 @@ pub use list_page::{ListCursor, ListPage};
 pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};
 pub use members::{MemberAdd, MemberOp};
 pub(crate) use needs::Need;
+pub use prefixes::{GetPrefix, PrefixReply};
 pub use queues::{
     Ack, DEFAULT_GROUP, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet,
     Receipt, Serve, Start, Sub, holds_dead_letters,
 };
+pub use rate_limit::{RateLimit, RateTerms};
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
 pub use steps::{

@@ -158,6 +158,9 @@ impl Rights {
                 op.try_needs(&mut |need| match need {
                     Need::Name(name, access) => self.check_name(name, access),
                     Need::Matching(pattern, access) => self.check_matching(Names::of_glob(pattern), access),
+                    Need::Prefix(text, access) => {
+                        self.check_matching(Names { text, is_prefix: true }, access)
+                    }
                     Need::Administrator => administrator(),
                 })?;
                 self.complete(op)?;

@@ -5,12 +5,16 @@ use quorate_protocol::command::{Family, Spec};
 /// The values for the placeholders that are no key, lock, topic or channel. An unknown placeholder
 /// fails the test, so that the author of a new command must say which kind it is.
 const VALUES: &[(&str, &str)] = &[
-    ("1", "n ms s seconds token offset start end index increment count slots bits unix-seconds unix-ms 0-9"),
+    (
+        "1",
+        "n limit ms s seconds token offset start end index increment count slots bits unix-seconds unix-ms 0-9",
+    ),
     ("0", "cursor database shard version revision mark"),
     (
         "word",
         "field value message text g group owner worker argument name tenant user password command section pattern",
     ),
+    ("1s", "period"),
     ("string", "type"),
     ("all", "category"),
     ("on", "rule"),

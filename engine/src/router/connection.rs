@@ -17,6 +17,7 @@
 
 mod cancel;
 mod dispatch;
+mod prefixes;
 mod responses;
 mod timeouts;
 mod waits;

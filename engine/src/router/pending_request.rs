@@ -308,17 +308,18 @@ impl PendingRequest {
     /// keeps its deadline when it is sent again.
     #[inline]
     pub(super) fn update_wait(&mut self, now: u64) {
-        let [Part { work, .. }] = &mut self.parts[..] else { return };
-        if !work.is_waiting_read() {
+        if !self.parts.first().is_some_and(|part| part.work.is_waiting_read()) {
             return;
         }
         let until_us = *self.wait_until_us.get_or_insert(now.saturating_add(self.wait_us));
         self.wait_us = until_us.saturating_sub(now).max(1);
-        work.change(|work| {
-            if let Work::Op(op) = work {
-                op.set_wait_of_read(self.wait_us.div_ceil(1000));
-            }
-        });
+        for part in self.parts.iter_mut().filter(|part| part.is_pending()) {
+            part.work.change(|work| {
+                if let Work::Op(op) = work {
+                    op.set_wait_of_read(self.wait_us.div_ceil(1000));
+                }
+            });
+        }
     }
 
     pub(super) fn answered(reply: Reply) -> Self {

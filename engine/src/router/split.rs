@@ -7,7 +7,9 @@ use alloc::vec::Vec;
 
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{KEYS_PER_COMMAND_MAX, VALUES_MAX};
-use quorate_protocol::op::{Cursor, Home, ListCursor, Merge, Op, shard_of, shard_of_key, shard_of_topic};
+use quorate_protocol::op::{
+    Cursor, Home, ListCursor, Merge, Op, PrefixReply, shard_of, shard_of_key, shard_of_topic,
+};
 use quorate_protocol::reply::{Code, Reply};
 
 /// Determines how the replies of several shards are combined into one reply to the client.
@@ -28,6 +30,8 @@ pub(super) enum Gather {
     /// A page of SCAN or of another list that is read one shard after the other. The value is the
     /// number of shards. After the last shard, the client gets the cursor 0, which ends the scan.
     Page(u16),
+    /// See `PrefixReply::merge`.
+    Prefix,
 }
 
 /// The shards that must execute a command.
@@ -77,6 +81,7 @@ fn gather(merge: Merge, op: &Op, shards: u16) -> Gather {
         Merge::AllOk => Gather::AllOk,
         Merge::Concatenate => Gather::Joined,
         Merge::MostMessagesFirst => Gather::MostMessagesFirst,
+        Merge::Prefix => Gather::Prefix,
         Merge::ByKey => Gather::Values(op.keys().into_iter().map(|key| shard_of_key(key, shards)).collect()),
     }
 }
@@ -115,6 +120,7 @@ pub(super) fn merge(shards: Vec<ShardId>, replies: Vec<Reply>, gather: &Gather) 
             );
         }
         Gather::AllOk => return Reply::OK,
+        Gather::Prefix => return PrefixReply::merge(replies),
         Gather::Values(order) => {
             let lists = replies.into_iter().map(|reply| list(reply).into_iter());
             let mut lists: BTreeMap<ShardId, _> = shards.into_iter().zip(lists).collect();

@@ -216,7 +216,7 @@ impl Applier<'_> {
                 Outcome::InDoubt { to, seq, job } => self.output.push_in_doubt(to, seq, job),
                 Outcome::Expired(key) => {
                     if is_proposer && let Some(leader) = &mut self.leader {
-                        leader.key_expired(self.now, key, self.bug);
+                        leader.key_expired(self.now, key, self.applied, self.bug);
                     }
                 }
                 Outcome::Notice(line) => {

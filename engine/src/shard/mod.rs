@@ -592,7 +592,7 @@ impl Shard {
     /// Ends a turn, and moves the large objects that are no longer needed to `deferred`.
     pub(crate) fn end_turn(&mut self, deferred: &mut DeferredDrop) {
         if let Some(leader) = &mut self.leader {
-            leader.end_turn();
+            leader.end_turn(deferred);
         }
         self.count_cold_reads();
         self.applied.state.take_deferred_drops(&mut self.deferred);

@@ -165,6 +165,8 @@ impl Shard {
         let mut usage = self.applied.state.usage();
         usage.memory[Kind::Log] += self.consensus.log_bytes() as u64;
         usage.memory[Kind::Cache] += self.cached_keys() as u64 * CACHED_KEY_BYTES;
+        usage.memory[Kind::Keys] +=
+            self.leader.as_ref().map_or(0, |leader| leader.waiting_reads().index_bytes() as u64);
         usage
     }
 

@@ -92,6 +92,11 @@ impl Dedup {
         self.executed.get(seq.client, seq.seq).is_some()
     }
 
+    /// Returns true if the shard would execute this request.
+    pub(crate) fn is_new(&self, seq: &ClientSeq) -> bool {
+        self.clients.get(&seq.client).is_some_and(|known| seq.seq >= *known) && !self.is_retry(seq)
+    }
+
     /// Returns the row of a request, unless the client has repeated it since this attempt.
     pub(super) fn latest_attempt(&self, requester: &Requester) -> Option<&Executed> {
         let ClientSeq { client, seq, .. } = requester.client?;

@@ -815,8 +815,10 @@ impl State {
             }
             key_read!() => self.keys.read(op, time),
             Op::Multi(_) => self.exec_reads(op, time),
-            // The leader answers CACHEINFO itself.
-            Op::CacheInfo(_) | key_write!() | other_write!() => Reply::error(Code::Err, "this is not a read"),
+            // The leader answers the first two itself.
+            Op::CacheInfo(_) | Op::GetPrefix(_) | key_write!() | other_write!() => {
+                Reply::error(Code::Err, "this is not a read")
+            }
         }
     }
 

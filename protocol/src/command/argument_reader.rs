@@ -209,7 +209,6 @@ impl<'a> Words<'a> {
     }
 
     /// Like `long_millis`, but a number without a unit is an error.
-    #[allow(dead_code, reason = "RATELIMIT will call it")]
     pub(super) fn millis_with_unit(&mut self, name: &str, min: u64) -> Result<u64, Failure> {
         if let Some(word) = self.rest.first().filter(|word| integer(word).is_some_and(|number| number > 0)) {
             let number = shown(word);

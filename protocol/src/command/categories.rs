@@ -56,6 +56,7 @@ const KEYSPACE: &[&str] = &[
     "EXPIRETIME",
     "FLUSHALL",
     "FLUSHDB",
+    "GETPREFIX",
     "KEYS",
     "MEMORY",
     "MOVE",
@@ -175,6 +176,8 @@ impl Verb {
     fn is_forbidden_with(self, rule: &str) -> bool {
         self.is_covered_by(rule)
             || match rule {
+                // GETPREFIX shows both names and values.
+                "scan" | "get" | "@string" | "@fast" if self.spec.name == "GETPREFIX" => true,
                 "@connection" => self.spec.name == "CLIENT",
                 "@fast" => ["GETV", "HGETV"].contains(&self.spec.name),
                 "@slow" => self.is_in("dangerous") || self.spec.name == "HGETV",

@@ -25,6 +25,7 @@ mod live_messages;
 mod locks;
 mod parsed;
 mod queues;
+mod rate_limit;
 mod redis_names;
 mod redis_types;
 mod request;

@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 use super::argument_reader::Words;
 use super::parsed::Parsed;
 use super::{
-    cluster, connection, hashes, history, jobs, keys, live_messages, locks, queues, scripts, sentinel, steps,
-    tenants, users,
+    cluster, connection, hashes, history, jobs, keys, live_messages, locks, queues, rate_limit, scripts,
+    sentinel, steps, tenants, users, waiting_reads,
 };
 use crate::op::Op;
 
@@ -344,6 +344,11 @@ pub static TABLE: &[Spec] = &[
         "Deletes a key and returns its value.", "the value or nil", "O(log n)"),
     row!(53 "GETEX" -2 WRITE, ONE, Keys, No, keys::get_ex, "GETEX key [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | PERSIST]",
         "Returns a key's value and sets or removes its TTL.", "the value or nil", "O(log n)"),
+    row!(173 "GETPREFIX" -2 READ, NONE, Keys, Read, waiting_reads::get_prefix, "GETPREFIX prefix [AFTER revision WAIT ms]",
+        "Returns the string keys whose names begin with the prefix, sorted by name. With the revision of an earlier reply, \
+        AFTER waits up to ms for a change, and returns the changes or the whole state.",
+        "a map: revision, full (1: the whole state, 0: the changes), values (a map by name), deleted (names)",
+        "O(keys in the reply); the first call scans the database"),
     row!(54 "GETRANGE" 4 READ, ONE, Keys, Read, keys::get_range, "GETRANGE key start end",
         "Returns a substring. Negative positions count from the end.", "the bytes, possibly empty", "O(log n)"),
     row!(55 "GETSET" 3 WRITE, ONE, Keys, No, keys::get_set, "GETSET key value",
@@ -636,6 +641,10 @@ pub static TABLE: &[Spec] = &[
         QLEASES also covers it.",
         "`[cursor, [map, ...]]`, a page of maps: worker (or nil), node, client, slots (nil without QSERVE), leased, age (of \
         the oldest lease), topics, jobs (topic, id and age of the 256 oldest leases)", "O(topics + leases) per worker"),
+    row!(174 "RATELIMIT" -4 WRITE, ONE, Keys, No, rate_limit::parse, "RATELIMIT key limit period [COST n] [BURST n]",
+        "Allows limit calls per period, which needs a unit, as in 100 60s. Up to BURST (default: limit) are available at \
+        once, and they come back evenly. A call uses COST (default 1) of them; a refused one uses and writes nothing.",
+        "`[allowed (1 or 0), remaining, milliseconds until a retry is allowed]`", "O(log n)"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks this node's readiness, like `/readyz`. Needs no login.", "OK, or -LOADING with the reason", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, queues::redrive, "REDRIVE dlq",

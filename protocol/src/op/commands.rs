@@ -18,9 +18,11 @@ use super::keys::{
 use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
+use super::prefixes::GetPrefix;
 use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Serve, Sub,
 };
+use super::rate_limit::RateLimit;
 use super::scripts::{Reserve, SaveScript};
 use super::steps::{AwaitEntries, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
 use super::tenants::{ListTenants, SetTenant};
@@ -221,6 +223,9 @@ commands! {
         /// Adds to the decimal number at a key.
         IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always).holds(op.by.len());
+        /// Counts a call against a rate limit, unless it refuses the call.
+        RateLimit(op: RateLimit) = 131, "RATELIMIT", LevelChange::PrefixesAndRateLimits.level(), Takes::Key(&mut op.key) =>
+            change(Key(&op.key), Change::SetUpTo(RateLimit::VALUE_BYTES_MAX));
         /// Renames a key.
         Rename(op: Rename) = 70, "RENAME", FLOOR, Takes::TwoKeys(&mut op.from, &mut op.to) =>
             change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
@@ -286,6 +291,15 @@ commands! {
                 .waits(ForChange, op.wait_ms)
                 .large_reply(true)
                 .holds(op.job.rights.bytes());
+        /// Lists the keys of a prefix, or waits for their changes. Even without a time, it may wait
+        /// for its index.
+        GetPrefix(op: Box<GetPrefix>) = 132, "GETPREFIX", LevelChange::PrefixesAndRateLimits.level(),
+            Takes::Key(&mut op.prefix) =>
+            read(Names::Prefix(&op.prefix))
+                .needs_leader()
+                .waits(ForChange, op.wait_ms)
+                .large_reply(true)
+                .holds(op.prefix.len() + 8 * op.after.len());
         /// Reads and reserves the keys of scripts.
         Reserve(op: Box<Reserve>) = 89, "EVAL", FLOOR, Takes::Nothing =>
             read(Names::KeysOfShard(&op.keys))

@@ -42,6 +42,7 @@ impl Op {
 
     /// Returns true if the command reads or writes keys, so that its connection needs a database.
     pub(crate) fn needs_database(&self) -> bool {
-        matches!(self.describe().names, Names::AllKeys(_) | Names::KeysFrom(_)) || !self.keys().is_empty()
+        matches!(self.describe().names, Names::AllKeys(_) | Names::KeysFrom(_) | Names::Prefix(_))
+            || !self.keys().is_empty()
     }
 }

@@ -94,6 +94,8 @@ pub(super) enum Names<'a, Op> {
     KeysOfShard(&'a [Bytes]),
     /// Keys with their new values.
     Pairs(&'a MSet),
+    /// The keys whose names begin with this text, which is qualified like a key.
+    Prefix(&'a Bytes),
     AllLocks(Merge),
     AllTopics(Merge),
     AllKeys(Merge),
@@ -123,6 +125,8 @@ pub enum Merge {
     MostMessagesFirst,
     /// The arrays have an element for each key, and become one in the order of the keys.
     ByKey,
+    /// See `PrefixReply::merge`.
+    Prefix,
 }
 
 /// What a command may do to a key. The memory and the time that the command needs follow from it.
@@ -130,6 +134,8 @@ pub enum Merge {
 pub enum Change<'a> {
     /// Replaces the value.
     Set(&'a Bytes),
+    /// May replace the value by one of at most this length.
+    SetUpTo(usize),
     /// Appends to the value.
     Append(&'a Bytes),
     /// Overwrites the value from an offset in bytes on.

@@ -13,6 +13,8 @@ pub(crate) enum Need<'a> {
     Name(&'a Bytes, Access),
     /// Access to all names that match this glob pattern; without one, to every name.
     Matching(Option<&'a Bytes>, Access),
+    /// Access to all names with this prefix.
+    Prefix(&'a Bytes, Access),
     /// Access to every name and channel.
     Administrator,
 }
@@ -50,6 +52,7 @@ impl Op {
                 keys.iter().try_for_each(|key| check(Need::Name(key, access)))
             }
             Names::Pairs(op) => op.pairs.iter().try_for_each(|(key, _)| check(Need::Name(key, access))),
+            Names::Prefix(prefix) => check(Need::Prefix(prefix, access)),
             Names::AllLocks(_)
             | Names::AllTopics(_)
             | Names::AllKeys(_)

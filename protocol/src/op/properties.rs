@@ -125,6 +125,7 @@ impl Op {
             let bound = bound.get_or_insert(0);
             let (offset, bytes) = match change {
                 Change::Set(value) | Change::Append(value) => (0, value.len()),
+                Change::SetUpTo(bytes) => (0, bytes),
                 Change::Overwrite(offset, value) => (offset, value.len()),
                 Change::Bit(offset) => (offset / 8, 1),
                 Change::Add(_) => (0, INTEGER_BYTES_MAX),
@@ -292,7 +293,7 @@ impl Op {
         self.describe().wait_ms
     }
 
-    /// Returns true for GETV, HGETV and LOCKINFO with AFTER, and for QGET with WAIT.
+    /// Returns true for GETV, HGETV and LOCKINFO with AFTER, QGET with WAIT, and GETPREFIX.
     #[must_use]
     pub fn is_waiting_read(&self) -> bool {
         self.describe().wait == Wait::ForChange
@@ -311,6 +312,7 @@ impl Op {
                 read.wait_ms = wait_ms
             }
             Self::AwaitJob(read) => read.wait_ms = wait_ms,
+            Self::GetPrefix(read) => read.wait_ms = read.wait_ms.min(wait_ms),
             _ => {}
         }
     }

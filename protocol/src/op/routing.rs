@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::commands::Op;
 use super::description::{Merge, Names};
-use super::hash_slots::{shard_of, shard_of_key, shard_of_topic};
+use super::hash_slots::{shard_of, shard_of_key, shard_of_topic, tag_of};
 use super::keys::MSet;
+use crate::database::split;
 use crate::id::ShardId;
 
 /// The shards that execute a command.
@@ -34,6 +35,12 @@ pub enum Home<'a> {
     Page(u16),
 }
 
+/// Returns true if a qualified prefix has a whole tag, which all its keys then share.
+fn has_tag(prefix: &[u8]) -> bool {
+    let text = split(prefix).1;
+    tag_of(text).len() < text.len()
+}
+
 impl Op {
     /// The shards that execute the command.
     #[must_use]
@@ -43,6 +50,8 @@ impl Op {
             Names::Lock(name) => Home::Lock(name),
             _ if this.fence.is_some() || this.job_topic.is_some() => Home::Together,
             Names::Key(name) => Home::Key(name),
+            Names::Prefix(prefix) if has_tag(prefix) => Home::Key(prefix),
+            Names::Prefix(_) => Home::Each(Merge::Prefix),
             Names::Topic(name) => Home::Topic(name),
             Names::Keys(_, _, merge) => Home::Each(merge),
             Names::Pairs(op) if !op.absent => Home::Each(Merge::AllOk),
@@ -76,7 +85,9 @@ impl Op {
                 Names::TwoTopics(topic, other) | Names::ParentAndChild(topic, other) => {
                     all.extend([topic, other].map(|name| shard_of_topic(name, shards)))
                 }
-                Names::AllLocks(_)
+                Names::Prefix(prefix) if has_tag(prefix) => all.extend([shard_of_key(prefix, shards)]),
+                Names::Prefix(_)
+                | Names::AllLocks(_)
                 | Names::AllTopics(_)
                 | Names::AllKeys(_)
                 | Names::KeysFrom(_)
@@ -109,6 +120,11 @@ impl Op {
                 parts.entry(shard(one)).or_default().push(one.clone());
             }
             parts.into_iter().map(|(shard, own)| (shard, part(own))).collect()
+        }
+        if let Self::GetPrefix(op) = self {
+            return (0..shards)
+                .map(|at| (ShardId(at), Self::GetPrefix(op.part(at, shards).into())))
+                .collect();
         }
         match self.describe().names {
             Names::Keys(keys, part, _) => by_shard(keys, |key| shard_of_key(key, shards), part),

@@ -46,7 +46,9 @@ transcripts! {
     live_messages
     locks
     names
+    prefixes
     queues
+    rate_limits
     restarts
     retention
     scripts

@@ -8,10 +8,12 @@
 //! - Only the shard answers a request that was sent. The node repeats `Work::Cancel` until then,
 //!   because it may be refused or overtake the request.
 
+use quorate_protocol::id::ShardId;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{CancelledRequest, Work};
 use quorate_protocol::reply::Reply;
 
+use super::prefixes::ends_wait;
 use super::{Connection, Presence};
 use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, InputEnd};
@@ -25,7 +27,7 @@ impl Connection {
     /// Applies CANCEL. The caller then tries to send the request, if it is pending.
     pub(super) fn cancel(&mut self, now: u64, id: u64, ctx: &mut Context) {
         let Some(request) = self.requests.get_mut(&id) else { return };
-        if matches!(&request.parts[..], [part] if part.work.op().is_some_and(Op::is_cancellable))
+        if request.parts.first().is_some_and(|part| part.work.op().is_some_and(Op::is_cancellable))
             && !self.cancelled.contains_key(&id)
         {
             request.after = None;
@@ -36,15 +38,13 @@ impl Connection {
 
     /// Asks the shard to end the wait of a request, if it is cancelled and was sent.
     pub(super) fn send_cancel(&mut self, now: u64, id: u64, ctx: &mut Context) {
-        let (Some(repeat_at_us), Some(request)) = (self.cancelled.get_mut(&id), self.requests.get(&id))
-        else {
-            return;
-        };
-        let [part] = &request.parts[..] else { return };
-        if part.is_sent() && request.wait_us > 0 && ctx.routes.has_leader(part.shard) {
-            *repeat_at_us = now + ctx.timing.scale(REPEAT_US);
-            let work = self.cancel_work(id, ctx);
-            ctx.output.cancels.push((part.shard, work));
+        let request = self.requests.get(&id).filter(|it| it.wait_us > 0 && self.cancelled.contains_key(&id));
+        // The reply of one shard ends the wait in all others (`prefixes.rs`).
+        let can_cancel = |part: &&Part| part.is_sent() && ctx.routes.has_leader(part.shard);
+        if let Some(&Part { shard, .. }) = request.and_then(|request| request.parts.iter().find(can_cancel)) {
+            self.cancelled.insert(id, now + ctx.timing.scale(REPEAT_US));
+            let work = self.cancel_work(id, shard, ctx);
+            ctx.output.cancels.push((shard, work));
         }
     }
 
@@ -56,10 +56,9 @@ impl Connection {
         }
     }
 
-    fn cancel_work(&self, id: u64, ctx: &Context) -> Work {
+    fn cancel_work(&self, id: u64, shard: ShardId, ctx: &Context) -> Work {
         let request = &self.requests[&id];
-        let session =
-            self.order.shards.get(request.parts[0].shard).map(|usage| usage.session).unwrap_or_default();
+        let session = self.order.shards.get(shard).map(|usage| usage.session).unwrap_or_default();
         let client = request.client.filter(|_| request.access == Access::Write);
         let request = if ctx.bug.is(Bug::CancelMissesRequest) { id + 1 } else { id };
         Work::Cancel(CancelledRequest { conn: ctx.conn_id(self.number, session), request, client })
@@ -72,12 +71,14 @@ impl Connection {
         if !self.cancelled.contains_key(&id) {
             return;
         }
-        let work = self.cancel_work(id, ctx);
+        let work = self.cancel_work(id, self.requests[&id].parts[0].shard, ctx);
         let request = self.requests.get_mut(&id).expect("the request is pending");
-        match &mut request.parts[0] {
-            part if !part.is_pending() => {}
-            part if request.client.is_some() && request.access == Access::Write => part.work = work.into(),
-            part => part.state = PartState::Done(Reply::Nil),
+        for part in request.parts.iter_mut().filter(|part| part.is_pending() && !ends_wait(part)) {
+            if request.client.is_some() && request.access == Access::Write {
+                part.work = work.clone().into();
+            } else {
+                part.state = PartState::Done(Reply::Nil);
+            }
         }
     }
 

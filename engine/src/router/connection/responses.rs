@@ -16,6 +16,7 @@ use quorate_protocol::peer::{Answer, ForwardedRequest, Response};
 use quorate_protocol::reply::Reply;
 
 use super::Connection;
+use super::prefixes::align_parts;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::Effect;
 use crate::router::context::Context;
@@ -107,6 +108,7 @@ impl Connection {
         if !is_blocking {
             *usage.unanswered_mut(request.access.is_logged()) -= 1;
         }
+        align_parts(request, &mut self.order.shards, is_blocking);
         let states = PartStates::of(&request.parts);
         if let Some(write) = request.in_flight.take_if(|_| !states.any_sent) {
             self.window.answered(now, write, &mut ctx.windows, (ctx.me, ctx.timing));

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::reply::{Code, Reply};
 
+use super::prefixes::align_parts;
 use super::responses::PartStates;
 use super::{Connection, NODE_CONNECTION};
 use crate::collections::deque_map::DequeMap;
@@ -167,8 +168,13 @@ impl Connection {
                 part.state = PartState::Done(if is_in_doubt { in_doubt() } else { refusal.clone() });
                 shards.push(part.shard);
             }
+            let is_blocking = self.order.is_blocking(*id);
+            align_parts(request, &mut self.order.shards, is_blocking);
             for shard in shards {
                 self.order.refuse_later(*id, request, shard, self.last_request);
+            }
+            if is_blocking && !request.parts.iter().any(Part::is_sent) {
+                self.order.end_blocking(self.last_request);
             }
         }
         // A RESUME that waits for its renewal must notice when the shard loses its leader.

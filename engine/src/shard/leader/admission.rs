@@ -36,6 +36,7 @@ use super::job_holder::JobHolder;
 use super::memory::{Fits, MemoryBudget};
 use super::needs::{demand_of, reserve_share};
 use super::proposals::{HEAVY_WEIGHT, Proposals};
+use super::rate_limits::RateLimits;
 use super::reads::Reads;
 use super::request::{ConnKey, LeaderConn, Request, Write};
 use super::reservations::Reservations;
@@ -55,6 +56,11 @@ pub(super) struct Downstream<'a> {
     pub invalidations: &'a mut Invalidations,
     pub proposals: &'a mut Proposals,
     pub fills: &'a mut Fills,
+    pub rate_limits: &'a mut RateLimits,
+    /// The present shard time.
+    pub time_ms: u64,
+    /// True if the leader may answer a read without asking other nodes.
+    pub is_current: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -134,7 +140,8 @@ impl Admission {
     }
 
     fn check_load(&self, config: &ReplicaConfig, down: &Downstream<'_>, work: &Work) -> Result<(), Reply> {
-        let commands = down.proposals.len() + down.reads.new_len() + self.blocked.len();
+        let commands =
+            down.proposals.len() + down.reads.new_len() + down.rate_limits.waiting() + self.blocked.len();
         let bytes = down.proposals.bytes() + self.blocked.bytes();
         let exceeds = |used, max: usize| used >= max && used >= max + max / 4 * reserve_quarters(work);
         if exceeds(commands, config.in_flight_max) || exceeds(bytes, IN_FLIGHT_BYTES_MAX) {
@@ -194,6 +201,15 @@ impl Admission {
                 return Flow::Left;
             }
         };
+        let mut is_alone = false;
+        if from == Stage::AwaitScripts
+            && let Some(Op::RateLimit(op)) = write.logged.work.op()
+        {
+            is_alone = cx.applied.term == cx.consensus.term() && down.invalidations.is_open(&op.key);
+            if down.is_current && down.rate_limits.refuse(cx, down.time_ms, (&write, op), is_alone) {
+                return Flow::Left;
+            }
+        }
         if from == Stage::AwaitScripts && self.reservations.delay(conn, &write, down.reads) {
             self.blocked.block(conn, write, Stage::AwaitScripts);
             return Flow::Blocked;
@@ -230,6 +246,7 @@ impl Admission {
             self.blocked.block(conn, write, Stage::CloseKeys);
             return Flow::Blocked;
         }
+        down.rate_limits.note(cx, down.time_ms, &write, is_alone);
         self.queue_proposal(cx, down, write);
         Flow::Left
     }

@@ -18,6 +18,7 @@ use crate::state::command_batch::Logged;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     /// The write waits while the scripts of another connection have reserved one of its keys.
+    /// Before that, a RATELIMIT may be refused (`rate_limits.rs`).
     AwaitScripts,
     /// A heavy write waits until there is room for it among the other heavy ones.
     Weigh,

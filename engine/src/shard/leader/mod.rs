@@ -24,7 +24,9 @@ mod job_holder;
 mod long_waits;
 mod memory;
 mod needs;
+mod prefixes;
 mod proposals;
+mod rate_limits;
 mod reads;
 mod request;
 mod reservations;
@@ -70,6 +72,7 @@ use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
 use proposals::Proposals;
 use quorate_protocol::cache::CacheClaim;
+use rate_limits::RateLimits;
 use reads::{Reads, try_read};
 pub(super) use request::ConnKey;
 use request::{LeaderConn, Read, Request, RequestKey, Write};
@@ -110,6 +113,7 @@ pub(super) struct Leader {
     /// The weight of the direct reads since the last turn. They must not delay the next one.
     direct_weight: usize,
     waiting_reads: WaitingReads,
+    rate_limits: RateLimits,
     fills: Fills,
     invalidations: Invalidations,
     /// The grant that goes with the reply to the write that was applied last.
@@ -147,7 +151,8 @@ impl Leader {
             proposals: Proposals::default(),
             reads: Reads::default(),
             direct_weight: 0,
-            waiting_reads: WaitingReads::default(),
+            waiting_reads: WaitingReads::new(config.bug),
+            rate_limits: RateLimits::default(),
             fills: Fills::default(),
             invalidations: Invalidations::new(config, term),
             written_grant: None,
@@ -168,7 +173,8 @@ impl Leader {
         directory.discard(deferred);
         self.admission.redirect_all(output);
         self.fills.redirect_all(output);
-        self.waiting_reads.redirect_all(output);
+        self.waiting_reads.end(output, deferred);
+        self.rate_limits.redirect_all(output);
         self.proposals.redirect_all(output);
         self.reads.redirect_all(output);
     }
@@ -194,11 +200,6 @@ impl Leader {
         self.unreached.update(cx, reached, &mut self.proposals);
     }
 
-    fn admission(&mut self) -> (&mut Admission, Downstream<'_>) {
-        let Self { admission, reads, invalidations, proposals, fills, .. } = self;
-        (admission, Downstream { reads, invalidations, proposals, fills })
-    }
-
     fn fills_with_turn<'a>(
         &'a mut self,
         now: u64,
@@ -209,6 +210,14 @@ impl Leader {
         (fills, Turn { now, leader_lease_until: *lease_until, applied, invalidations, reads, output })
     }
 
+    fn admission(&mut self, cx: &Context<'_>) -> (&mut Admission, Downstream<'_>) {
+        let time_ms = self.clock.read(cx.now).max(cx.applied.time_ms);
+        let is_current =
+            self.has_lease(cx.now) && !cx.config.quorum_reads && !self.awaits_wall_clock(cx.applied);
+        let Self { admission, reads, invalidations, proposals, fills, rate_limits, .. } = self;
+        (admission, Downstream { reads, invalidations, proposals, fills, rate_limits, time_ms, is_current })
+    }
+
     pub(super) fn accept(
         &mut self,
         cx: &mut Context<'_>,
@@ -217,7 +226,7 @@ impl Leader {
         request: ForwardedRequest,
     ) {
         let requester = Requester { conn, request: request.request, client: request.client };
-        let (admission, mut down) = self.admission();
+        let (admission, mut down) = self.admission(cx);
         if let Err(reply) = admission.check(cx, &mut down, (conn.into(), rejection_epoch), &request) {
             return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
         }
@@ -244,7 +253,7 @@ impl Leader {
                 if let CacheClaim::ReleasedGrant(grant) = cache { Some(grant) } else { None };
             Request::Write(Write { attempt, logged, released_grant, growth: Growth::default(), weight: 0 })
         };
-        let (admission, mut down) = self.admission();
+        let (admission, mut down) = self.admission(cx);
         admission.admit(cx, &mut down, ordered_with.into(), request);
     }
 
@@ -261,7 +270,7 @@ impl Leader {
         // A new leader knows how much memory the keys use only after it has applied all entries of
         // former leaders.
         let knows_memory = cx.applied.term == self.term;
-        let (admission, mut down) = self.admission();
+        let (admission, mut down) = self.admission(cx);
         admission.resume_ready(cx, &mut down);
         if knows_memory {
             admission.find_memory(cx, &mut down);
@@ -559,7 +568,8 @@ impl Leader {
         }
         let (fills, mut turn) = self.fills_with_turn(now, applied, output);
         fills.keys_written(writer, keys, &mut turn);
-        self.waiting_reads.keys_changed(keys);
+        self.waiting_reads.keys_changed(keys, applied);
+        self.rate_limits.applied(writer, keys, applied, output);
     }
 
     pub(super) fn all_keys_written(&mut self, now: u64) {
@@ -567,11 +577,11 @@ impl Leader {
         self.waiting_reads.all_keys_changed();
     }
 
-    pub(super) fn key_expired(&mut self, now: u64, key: Bytes, bug: ActiveBug) {
+    pub(super) fn key_expired(&mut self, now: u64, key: Bytes, applied: &AppliedState, bug: ActiveBug) {
         let keys = [key];
         self.invalidations.directory_mut().written(now, None, &keys);
         if !bug.is(Bug::ExpiryWakesNoReader) {
-            self.waiting_reads.keys_changed(&keys);
+            self.waiting_reads.keys_changed(&keys, applied);
         }
     }
 
@@ -654,7 +664,7 @@ impl Leader {
         self.invalidations.directory_mut().set_timing(consensus.timing());
         self.admission.tick(now, &mut self.reads);
         self.reads.tick(now, consensus);
-        self.waiting_reads.tick();
+        self.waiting_reads.tick(now);
         self.invalidations.directory_mut().tick(now);
         let (fills, mut turn) = self.fills_with_turn(now, applied, output);
         fills.tick(&mut turn);
@@ -708,11 +718,11 @@ impl Leader {
         self.admission.is_over_budget() || self.reads.is_over_budget() || self.waiting_reads.is_over_budget()
     }
 
-    pub(super) fn end_turn(&mut self) {
+    pub(super) fn end_turn(&mut self, deferred: &mut DeferredDrop) {
         self.admission.end_turn(&self.invalidations);
         self.reads.end_turn();
         self.direct_weight = 0;
-        self.waiting_reads.end_turn();
+        self.waiting_reads.end_turn(deferred);
     }
 
     pub(super) fn proposals(&self) -> &Proposals {

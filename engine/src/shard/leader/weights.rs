@@ -59,7 +59,7 @@ pub(super) fn of_write<'a>(
     let is_cheap = match op {
         Op::Set(set) => !set.get && bytes < SHORT_SET_BYTES,
         Op::MSet(op) => op.pairs.iter().all(|(_, value)| value.len() < SHORT_SET_BYTES),
-        op => matches!(op, Op::Incr(_) | Op::Del(_)),
+        op => matches!(op, Op::Incr(_) | Op::Del(_) | Op::RateLimit(_)),
     };
     if is_cheap && pending.is_empty() {
         return (bytes, None);

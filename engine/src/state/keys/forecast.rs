@@ -19,7 +19,9 @@ use bytes::Bytes;
 use core::cmp::Ordering;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
-use quorate_protocol::op::{Expiry, FencedSet, HashQuery, JobSet, MSet, Moment, Only, Op, Set, When};
+use quorate_protocol::op::{
+    Expiry, FencedSet, HashQuery, JobSet, MSet, Moment, Only, Op, RateLimit, Set, When,
+};
 use quorate_protocol::{key_read, leader_read, other_read, other_write};
 
 use super::Keys;
@@ -207,6 +209,7 @@ impl<'a> Forecast<'a> {
             Op::SetBit(op) => self.overwrite(&op.key, Some(bit_place(op.offset).0), 1),
             Op::Incr(op) => self.incr(&op.key, op.by),
             Op::IncrByFloat(op) => self.incr_by_float(&op.key, &op.by),
+            Op::RateLimit(op) => self.write(&op.key, |_| None, Key::with_len(RateLimit::VALUE_BYTES_MAX)),
             Op::Rename(op) => self.rename(&op.from, &op.to, !op.absent),
             Op::Move(op) => self.rename(&op.from, &op.to, false),
             Op::Copy(op) => {

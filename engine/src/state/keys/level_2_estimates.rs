@@ -64,6 +64,7 @@ impl Keys {
         let growth_to = |length: usize| self.cost(key, length).saturating_sub(memory(key));
         match change {
             Change::Set(value) => growth_to(value.len()),
+            Change::SetUpTo(bytes) => growth_to(bytes),
             Change::Append(value) => growth_to(length(key) + value.len()),
             Change::Overwrite(_, value) if value.is_empty() => 0,
             Change::Overwrite(offset, value) => {
@@ -134,6 +135,7 @@ fn added_bytes(op: &Op) -> usize {
                 Change::Overwrite(offset, value) => {
                     usize::try_from(offset).unwrap_or(VALUE_MAX).min(VALUE_MAX) + value.len()
                 }
+                Change::SetUpTo(bytes) => bytes,
                 Change::Add(_) => INTEGER_BYTES_MAX,
                 Change::AddFloat(_) => 2 * INTEGER_BYTES_MAX,
                 Change::Bit(_) | Change::CopyFrom(_) => VALUE_MAX,

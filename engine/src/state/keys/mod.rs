@@ -27,6 +27,8 @@ mod keyspace;
 mod level_2_estimates;
 mod library_index;
 mod library_keys;
+pub(crate) mod prefixes;
+pub(crate) mod rate_limit;
 mod read;
 mod row;
 mod row_map;
@@ -295,6 +297,7 @@ impl Keys {
             Op::Rename(op) => self.rename(ctx, &op),
             Op::Copy(op) => self.copy(ctx, &op),
             Op::IncrByFloat(op) => self.incr_by_float(ctx, &op),
+            Op::RateLimit(op) => self.rate_limit(ctx, &op),
             Op::SetBit(op) => self.set_bit(ctx, &op),
             Op::Move(op) => self.move_key(ctx, op),
             Op::HashWrite(op)

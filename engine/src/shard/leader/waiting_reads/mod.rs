@@ -1,5 +1,5 @@
-//! GETV and LOCKINFO with AFTER, and QGET with WAIT: reads that wait until a key or the holders of
-//! a lock change, or until a job ends.
+//! GETV and LOCKINFO with AFTER, GETPREFIX, and QGET with WAIT: reads that wait until keys or the
+//! holders of a lock change, or until a job ends.
 //!
 //! Only the leader knows these reads. When its term ends or a link fails, the node of the client
 //! sends them again, with the rest of their time.
@@ -12,6 +12,8 @@
 //!               └─────────────────────────────────────────▲    (large reply)
 //!                 changed, or confirmed after the deadline
 //! ```
+//!
+//! A GETPREFIX is `Indexing` before that, if its prefix has no complete index yet.
 //!
 //! Invariants:
 //! - A read first passes `Reads`, like any other. Each state that this replica applies afterwards
@@ -37,8 +39,12 @@ use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::context::Context;
+use super::prefixes::{NO_REVISION, Prefixes};
 use super::reads::Reads;
 use super::request::{ConnKey, Read, RequestKey};
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::ActiveBug;
+use crate::shard::applied_state::AppliedState;
 use crate::shard::output::PendingOutput;
 use crate::state::outcome::Requester;
 use crate::state::queues::JobChange;
@@ -50,6 +56,8 @@ use subject::Subject;
 enum Stage {
     /// The read is in `Admission` or in `Reads`.
     Confirming,
+    /// The read is parked without a deadline, until its prefix has a revision.
+    Indexing,
     Parked,
     /// The reply is due, but large.
     Paced(PacedOrder),
@@ -68,7 +76,7 @@ struct ReadWaiter {
     subject: Subject,
     after: u64,
     deadline_us: u64,
-    /// True from the beginning of the second pass through `Reads`.
+    /// True from the beginning of the second pass through `Reads`, and for a read without a time.
     is_overdue: bool,
     stage: Stage,
 }
@@ -77,6 +85,7 @@ struct ReadWaiter {
 pub(in crate::shard) struct WaitingReads {
     waiters: BTreeMap<RequestKey, ReadWaiter>,
     parked: Parked,
+    prefixes: Prefixes,
     /// The deadlines of the parked reads.
     deadlines: BTreeSet<(u64, RequestKey)>,
     paced: BTreeSet<(PacedOrder, RequestKey)>,
@@ -88,6 +97,15 @@ pub(in crate::shard) struct WaitingReads {
 }
 
 impl WaitingReads {
+    pub(super) fn new(bug: ActiveBug) -> Self {
+        Self { prefixes: Prefixes::new(bug), ..Self::default() }
+    }
+
+    /// The memory of the indexes of prefixes.
+    pub(in crate::shard) fn index_bytes(&self) -> usize {
+        self.prefixes.memory_bytes()
+    }
+
     pub(in crate::shard) fn len(&self) -> usize {
         self.waiters.len()
     }
@@ -114,16 +132,16 @@ impl WaitingReads {
             return false;
         }
         let deadline_us = cx.now.saturating_add(wait_ms.saturating_mul(1000));
-        let stage = Stage::Confirming;
-        self.insert(ReadWaiter { requester, attempt, subject, after, deadline_us, is_overdue: false, stage });
+        let (is_overdue, stage) = (wait_ms == 0, Stage::Confirming);
+        self.insert(ReadWaiter { requester, attempt, subject, after, deadline_us, is_overdue, stage });
         true
     }
 
     /// Returns true if `take_confirmed` would answer this read with a job, which may be in a file.
-    pub(super) fn answers_with_job(&self, cx: &Context<'_>, read: &Read) -> bool {
+    pub(super) fn answers_with_job(&mut self, cx: &Context<'_>, read: &Read) -> bool {
         matches!(*read.work, Work::Op(Op::AwaitJob(_)))
             && self.waiters.get(&RequestKey::from(&read.requester)).is_some_and(|waiter| {
-                waiter.is_overdue || waiter.subject.revision(cx.applied) != waiter.after
+                waiter.is_overdue || waiter.subject.revision(cx.applied, &mut self.prefixes) != waiter.after
             })
     }
 
@@ -135,11 +153,11 @@ impl WaitingReads {
         }
         let key = RequestKey::from(&read.requester);
         // Otherwise its connection has ended, or its node has sent it again.
-        if self.waiters.get(&key).is_some_and(|waiter| waiter.attempt == read.attempt) {
-            self.advance(cx, time_ms, key);
-            if self.waiters.get(&key).is_some_and(|waiter| waiter.stage == Stage::Parked) {
-                cx.output.answer(&read.requester, Response::Waits, None);
+        if let Some(waiter) = self.waiters.get(&key).filter(|waiter| waiter.attempt == read.attempt) {
+            if let Subject::Prefix(prefix) = &waiter.subject {
+                self.prefixes.request(cx.now, cx.resources.memory.capacity_bytes, prefix);
             }
+            self.advance(cx, time_ms, key);
         }
         true
     }
@@ -153,12 +171,14 @@ impl WaitingReads {
         reads: &mut Reads,
         budget: &mut TurnBudget,
     ) {
+        self.prefixes.scan(cx.applied, budget);
+        self.note_changed_prefixes();
         while (budget.has_room() || self.work_in_turn < budget.shard_share()) && self.has_due(cx.now) {
             // Usually each read has a connection of its own.
             budget.spend(SOCKET_WORK);
             self.work_in_turn += SOCKET_WORK;
             if self.parked.has_changes() {
-                if let Some(key) = self.parked.examine_next(cx.applied) {
+                if let Some(key) = self.parked.examine_next(cx.applied, &mut self.prefixes) {
                     self.advance(cx, time_ms, key);
                 }
             } else if let Some(&(_, key)) = self.deadlines.first().filter(|first| first.0 <= cx.now) {
@@ -167,7 +187,7 @@ impl WaitingReads {
                 self.advance(cx, time_ms, key);
             }
         }
-        self.is_over_budget = self.has_due(cx.now);
+        self.is_over_budget = self.has_due(cx.now) || self.prefixes.is_scanning();
     }
 
     fn has_due(&self, now: u64) -> bool {
@@ -179,17 +199,24 @@ impl WaitingReads {
     /// Takes a confirmed read to the stage that the applied state calls for, or answers it.
     fn advance(&mut self, cx: &mut Context<'_>, time_ms: u64, key: RequestKey) {
         let Some(waiter) = self.remove(key) else { return };
-        if !waiter.is_overdue && waiter.subject.revision(cx.applied) == waiter.after {
-            self.parked.note_deadline(&waiter.subject, cx.applied);
+        let revision = waiter.subject.revision(cx.applied, &mut self.prefixes);
+        if revision == NO_REVISION {
+            return self.insert(ReadWaiter { stage: Stage::Indexing, ..waiter });
+        }
+        if !waiter.is_overdue && revision == waiter.after {
+            if waiter.stage != Stage::Parked {
+                cx.output.answer(&waiter.requester, Response::Waits, None);
+            }
+            self.parked.note_deadline(&waiter.subject, cx.applied, &self.prefixes);
             return self.insert(ReadWaiter { stage: Stage::Parked, ..waiter });
         }
-        let reply_bytes = waiter.subject.reply_bytes(cx.applied);
+        let reply_bytes = waiter.subject.reply_bytes(waiter.after, cx.applied, &self.prefixes);
         let is_paced = matches!(waiter.stage, Stage::Paced(_));
         if reply_bytes > WAITING_REPLY_SMALL && !is_paced {
             let stage = Stage::Paced(PacedOrder { reply_bytes, since_us: cx.now });
             return self.insert(ReadWaiter { stage, ..waiter });
         }
-        let reply = waiter.subject.reply(cx.applied, time_ms);
+        let reply = waiter.subject.reply(cx, time_ms, waiter.after, &mut self.prefixes);
         if is_paced {
             self.paced_bytes += reply.weight();
         }
@@ -213,11 +240,17 @@ impl WaitingReads {
         let key = RequestKey::from(&waiter.requester);
         match waiter.stage {
             Stage::Confirming => {}
+            Stage::Indexing => self.parked.insert(&waiter.subject, NO_REVISION, key),
             Stage::Parked => {
                 self.parked.insert(&waiter.subject, waiter.after, key);
                 self.deadlines.insert((waiter.deadline_us, key));
             }
             Stage::Paced(order) => _ = self.paced.insert((order, key)),
+        }
+        if let Subject::Prefix(prefix) = &waiter.subject
+            && waiter.stage != Stage::Confirming
+        {
+            self.prefixes.count_parked(prefix, 1);
         }
         self.waiters.insert(key, waiter);
     }
@@ -226,17 +259,24 @@ impl WaitingReads {
         let waiter = self.waiters.remove(&key)?;
         match waiter.stage {
             Stage::Confirming => {}
+            Stage::Indexing => self.parked.remove(&waiter.subject, NO_REVISION, key),
             Stage::Parked => {
                 self.parked.remove(&waiter.subject, waiter.after, key);
                 self.deadlines.remove(&(waiter.deadline_us, key));
             }
             Stage::Paced(order) => _ = self.paced.remove(&(order, key)),
         }
+        if let Subject::Prefix(prefix) = &waiter.subject
+            && waiter.stage != Stage::Confirming
+        {
+            self.prefixes.count_parked(prefix, -1);
+        }
         Some(waiter)
     }
 
     /// Called when keys may have got another version.
-    pub(super) fn keys_changed(&mut self, keys: &[Bytes]) {
+    pub(super) fn keys_changed(&mut self, keys: &[Bytes], applied: &AppliedState) {
+        self.prefixes.keys_changed(keys, applied);
         if !self.parked.is_empty() {
             let subjects =
                 keys.iter().flat_map(|key| [Subject::Key(key.clone()), Subject::Hash(key.clone())]);
@@ -246,7 +286,14 @@ impl WaitingReads {
         }
     }
 
+    fn note_changed_prefixes(&mut self) {
+        for prefix in self.prefixes.take_changes() {
+            self.parked.note_change(Subject::Prefix(prefix));
+        }
+    }
+
     pub(super) fn all_keys_changed(&mut self) {
+        self.prefixes.all_keys_changed();
         self.parked.note_all_changed();
     }
 
@@ -292,7 +339,8 @@ impl WaitingReads {
         self.paced_bytes < WAITING_REPLY_BYTES_PER_TICK
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(super) fn tick(&mut self, now: u64) {
+        self.prefixes.tick(now);
         self.paced_bytes = self.paced_bytes.saturating_sub(WAITING_REPLY_BYTES_PER_TICK);
     }
 
@@ -300,12 +348,14 @@ impl WaitingReads {
         self.is_over_budget
     }
 
-    pub(super) fn end_turn(&mut self) {
+    pub(super) fn end_turn(&mut self, deferred: &mut DeferredDrop) {
+        self.prefixes.take_deferred_drops(deferred);
         self.work_in_turn = 0;
     }
 
     /// `Admission` and `Reads` redirect the reads that they hold.
-    pub(super) fn redirect_all(self, output: &mut PendingOutput) {
+    pub(super) fn end(self, output: &mut PendingOutput, deferred: &mut DeferredDrop) {
+        self.prefixes.discard(deferred);
         for waiter in self.waiters.into_values().filter(|waiter| waiter.stage != Stage::Confirming) {
             output.reject(&waiter.requester, waiter.attempt, Response::Moved);
         }

@@ -1,4 +1,4 @@
-//! Finds the waiting reads whose key, lock or job has changed.
+//! Finds the waiting reads whose subject has changed.
 //!
 //! To note a change takes the same time for any number of reads. They are examined later, one by
 //! one.
@@ -9,6 +9,7 @@ use core::ops::Range;
 
 use super::subject::Subject;
 use crate::shard::applied_state::AppliedState;
+use crate::shard::leader::prefixes::Prefixes;
 use crate::shard::leader::request::RequestKey;
 
 #[derive(Default)]
@@ -25,7 +26,7 @@ pub(super) struct Parked {
     /// The subjects that may have changed. They take turns, so a crowd delays no other read.
     changed: VecDeque<Subject>,
     have_all_changed: bool,
-    /// The keys in `groups` that have had a deadline.
+    /// The subjects in `groups` that have had a key with a deadline.
     expiring: BTreeSet<Subject>,
 }
 
@@ -48,8 +49,8 @@ impl Parked {
     }
 
     /// Called when a read is parked, and after each write of its subject.
-    pub(super) fn note_deadline(&mut self, subject: &Subject, applied: &AppliedState) {
-        if subject.is_expiring_key(applied) {
+    pub(super) fn note_deadline(&mut self, subject: &Subject, applied: &AppliedState, prefixes: &Prefixes) {
+        if subject.has_expiring_key(applied, prefixes) {
             self.expiring.insert(subject.clone());
         }
     }
@@ -92,7 +93,11 @@ impl Parked {
 
     /// Examines the next subject that may have changed, and returns one of its reads if the client
     /// knows another revision. The caller must remove this read.
-    pub(super) fn examine_next(&mut self, applied: &AppliedState) -> Option<RequestKey> {
+    pub(super) fn examine_next(
+        &mut self,
+        applied: &AppliedState,
+        prefixes: &mut Prefixes,
+    ) -> Option<RequestKey> {
         if take(&mut self.have_all_changed) {
             for group in self.groups.values_mut() {
                 group.is_in_changed = true;
@@ -100,11 +105,11 @@ impl Parked {
             self.changed = self.groups.keys().cloned().collect();
         }
         let subject = self.changed.pop_front()?;
-        let (group, revision) = (self.groups.get_mut(&subject)?, subject.revision(applied));
+        let (group, revision) = (self.groups.get_mut(&subject)?, subject.revision(applied, prefixes));
         let mut ends = group.reads.first().into_iter().chain(group.reads.last());
         let outdated = ends.find(|(after, _)| *after != revision).map(|(_, read)| *read);
         group.is_in_changed = outdated.is_some();
-        self.note_deadline(&subject, applied);
+        self.note_deadline(&subject, applied, prefixes);
         if outdated.is_some() {
             self.changed.push_back(subject);
         }
