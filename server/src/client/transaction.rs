@@ -360,7 +360,8 @@ impl Queue {
             Err(failure) => return Err(failure.clone()),
             Ok(Command::Connection(ConnectionCommand::SelectOther)) => return Err(no_such_database()),
             Ok(_) => {
-                let text = "this command is not allowed between MULTI and EXEC: allowed are commands on named keys that do not wait and have no TICKET, PUB, \
+                let text = "this command is not allowed between MULTI and EXEC: allowed are commands on named keys \
+                            that do not wait (except RATELIMIT and those with TICKET), PUB, \
                             FETCH without BLOCK, ACK, NACK, EXTEND, QSTEP, QSIGNAL, LOCK without WAIT, UNLOCK, RENEW, FENCE and \
                             PUBLISH; send it before MULTI or after EXEC";
                 return Err(Failure { code: Code::Err, text: text.to_owned() });

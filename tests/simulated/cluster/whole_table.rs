@@ -115,9 +115,14 @@ fn a_result_is_not_read_after_a_refused_select() {
 
 #[test]
 fn each_waiting_read_can_be_shortened_and_cancelled() {
-    for mut read in examples().filter_map(|example| op(&example.line())).filter(Op::is_waiting_read) {
-        read.set_wait_of_read(77);
-        assert!(read.wait_ms() == 77 && read.is_cancellable(), "{read:?}");
+    for mut read in examples()
+        .filter_map(|example| op(&example.line().replace("WAIT 1", "WAIT 77")))
+        .filter(Op::is_waiting_read)
+    {
+        // A GETPREFIX without a time must not get one.
+        let expected_ms = read.wait_ms().min(1);
+        read.set_wait_of_read(1);
+        assert!(read.wait_ms() == expected_ms && read.is_cancellable(), "{read:?}");
     }
 }
 

@@ -233,6 +233,10 @@ impl Plan {
             | Bug::HistoryRefusesQueuedJobs
             | Bug::StuckJobStopsOthers
             | Bug::FlushTakesResults
+            | Bug::PrefixOmitsDeletions
+            | Bug::PrefixWakesNoReader
+            | Bug::BucketEmptiesEarly
+            | Bug::RepeatedCallRefused
             | Bug::JobKeyEndsWithDeath
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever

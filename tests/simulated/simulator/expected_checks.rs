@@ -9,8 +9,9 @@ use crate::scenarios::{
     abandoned_children, cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree,
     endless_workflow, failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job,
     handovers, inbox, job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters,
-    paced_snapshots, reopened_receive, returning_node, sentinels, slewed_clocks, slow_disks, small_learner,
-    small_replica, spread, steady_locks, tenant_names, unreached_nodes, unread_messages,
+    paced_snapshots, prefixes, rate_limits, reopened_receive, returning_node, sentinels, slewed_clocks,
+    slow_disks, small_learner, small_replica, spread, steady_locks, tenant_names, unreached_nodes,
+    unread_messages,
 };
 
 /// What must find a bug, and must pass without it.
@@ -211,6 +212,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::EventsGiveWay => Property(full_history::KEPT),
         Bug::HistoryFillsNode | Bug::HistoryRefusesQueuedJobs => Property(full_history::OTHERS_GO_ON),
         Bug::StuckJobStopsOthers => Property(endless_tree::PROPERTY),
+        Bug::PrefixOmitsDeletions => Property(prefixes::VIEWS),
+        Bug::PrefixWakesNoReader => Property(prefixes::PRESENT),
+        Bug::BucketEmptiesEarly | Bug::RepeatedCallRefused => Property(rate_limits::PROPERTY),
         Bug::FlushTakesResults => Property(library_keys::PROPERTY),
         Bug::CacheLeaseIgnoresSlew => Property(slewed_clocks::FOLLOWER),
         Bug::ExpiryIgnoresSlew => Property(slewed_clocks::EXPIRY),

@@ -135,6 +135,11 @@ impl Cluster {
         self.rng.index(self.world.nodes.len())
     }
 
+    pub(super) fn running_node(&mut self) -> usize {
+        let running = Vec::from_iter((0..self.world.nodes.len()).filter(|at| self.world.nodes[*at].is_up()));
+        self.rng.pick(&running)
+    }
+
     /// Returns the memory of the keys on a node, or 0 if it is down.
     pub(super) fn key_bytes(&self, at: usize) -> u64 {
         self.world.nodes[at].engine.as_ref().map_or(0, |engine| engine.metrics().store_bytes)
@@ -218,7 +223,7 @@ impl Cluster {
         self.open(at, true)
     }
 
-    fn open(&mut self, at: usize, ordered: bool) -> Connection {
+    pub(super) fn open(&mut self, at: usize, ordered: bool) -> Connection {
         self.last_conn += 1;
         self.world.post(at, Input::Connected { conn: self.last_conn, ordered, user: None });
         self.world.host.0.borrow_mut().open.insert(self.last_conn, (at, self.world.nodes[at].life));
@@ -254,9 +259,9 @@ impl Cluster {
         Err(format!("{line} fails for half a minute"))
     }
 
-    /// Returns false if the node has closed the connection.
+    /// Returns false if the node has closed the connection, or has ended.
     pub(super) fn is_open(&self, connection: &Connection) -> bool {
-        self.world.host.0.borrow().open.contains_key(&connection.conn)
+        self.world.host.0.borrow().open.get(&connection.conn).is_some_and(|node| self.world.still_runs(*node))
     }
 
     pub(super) fn close(&mut self, connection: &Connection) {
@@ -275,9 +280,20 @@ impl Cluster {
     }
 
     pub(super) fn post_kind(&mut self, connection: &mut Connection, kind: RequestKind) -> (u64, u64) {
+        let place = connection.session.map(|client| (client, connection.last_request + 1));
+        self.post_at(connection, kind, place)
+    }
+
+    /// Like `post_kind`, with a client session and a sequence number that the caller chooses.
+    pub(super) fn post_at(
+        &mut self,
+        connection: &mut Connection,
+        kind: RequestKind,
+        place: Option<(ClientId, u64)>,
+    ) -> (u64, u64) {
         connection.last_request += 1;
         let (conn, id) = (connection.conn, connection.last_request);
-        let client = connection.session.map(|client| ClientSeq { client, seq: id, lowest: id });
+        let client = place.map(|(client, seq)| ClientSeq { client, seq, lowest: seq });
         let requests = vec![Request { id, kind, client, after: None }];
         self.world.post(connection.at, Input::Requests { conn, requests });
         (conn, id)

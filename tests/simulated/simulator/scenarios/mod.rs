@@ -17,6 +17,7 @@ pub(crate) mod endless_tree;
 pub(crate) mod endless_workflow;
 pub(crate) mod failed_waits;
 mod failing_job;
+mod faults;
 pub(crate) mod frozen_leader;
 mod full_backlog;
 pub(crate) mod full_catch_up;
@@ -34,7 +35,9 @@ pub(crate) mod mixed_files;
 pub(crate) mod old_dead_letters;
 mod old_logs;
 pub(crate) mod paced_snapshots;
+pub(crate) mod prefixes;
 mod raised_retention;
+pub(crate) mod rate_limits;
 pub(crate) mod reopened_receive;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
@@ -61,7 +64,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 63] = [
+const PROPERTIES: [(&str, Scenario); 66] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     (late_founder::PROPERTY, late_founder::run),
@@ -125,6 +128,9 @@ const PROPERTIES: [(&str, Scenario); 63] = [
     (tenant_names::PROPERTY, tenant_names::run),
     (unread_messages::PROPERTY, unread_messages::run),
     (abandoned_children::PROPERTY, abandoned_children::run),
+    (prefixes::VIEWS, prefixes::check_views),
+    (prefixes::PRESENT, prefixes::reach_present),
+    (rate_limits::PROPERTY, rate_limits::run),
 ];
 
 #[must_use]

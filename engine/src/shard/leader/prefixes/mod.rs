@@ -37,8 +37,6 @@ pub(super) const NO_REVISION: u64 = u64::MAX;
 const REFUSED: u64 = u64::MAX - 1;
 /// The memory of a prefix, without its text and its index.
 const PREFIX_BYTES: usize = 1024;
-/// A step of a scan examines this many keys. Each counts as one unit of a `TurnBudget`.
-const STEP_KEYS: usize = 2048;
 /// Unused indexes are dropped this often.
 const CLEANUP_US: u64 = 1_000_000;
 
@@ -298,12 +296,13 @@ impl Prefixes {
         self.databases.values().any(|of_database| !of_database.building.is_empty())
     }
 
-    /// Continues the scans: each by one step, and by more while the budget lasts.
+    /// Continues the scans: each by one step, and by more while the budget lasts. A key is one unit
+    /// of work.
     pub(super) fn scan(&mut self, applied: &AppliedState, budget: &mut TurnBudget) {
         for (&database, of_database) in &mut self.databases {
             while !of_database.building.is_empty() {
-                of_database.scan_step(database, applied, &mut self.shared);
-                budget.spend(applied.state.keys.len().clamp(1, STEP_KEYS));
+                of_database.scan_step(database, budget.shard_share(), applied, &mut self.shared);
+                budget.spend(budget.shard_share());
                 if !budget.has_room() {
                     break;
                 }
@@ -344,9 +343,9 @@ impl Prefixes {
 }
 
 impl OfDatabase {
-    fn scan_step(&mut self, database: Database, applied: &AppliedState, shared: &mut Shared) {
+    fn scan_step(&mut self, database: Database, keys: usize, applied: &AppliedState, shared: &mut Shared) {
         let (round, from) = self.scanned;
-        let next = applied.state.keys.visit_strings(database, (from, STEP_KEYS), applied.time_ms, |key| {
+        let next = applied.state.keys.visit_strings(database, (from, keys), applied.time_ms, |key| {
             for_each_prefix(&mut self.prefixes, key.name(), |text, prefix| {
                 if matches!(prefix.stage, Stage::Building(_)) && shared.set(prefix, key.name(), Some(key)) {
                     shared.note_change(database, text, prefix);
