@@ -1,5 +1,6 @@
 """Lists and follows the keys whose names begin with a prefix."""
 
+from bisect import insort
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
@@ -58,12 +59,12 @@ def _differences(values: dict[str, bytes], reply: Any) -> tuple[dict[str, bytes]
 
 def _updated(values: dict[str, bytes], changed: dict[str, bytes], deleted: list[str]) -> dict[str, bytes]:
     """May reuse `values`."""
-    has_new_names = not changed.keys() <= values.keys()
-    values.update(changed)
     for name in deleted:
         del values[name]
-    if not has_new_names:
-        return values
-    # The order of the nodes is that of the bytes.
-    names = sorted(values, key=lambda name: name.encode(errors="surrogateescape"))
-    return {name: values[name] for name in names}
+    new_names = [name for name in changed if name not in values]
+    names = list(values) if new_names else []
+    for name in new_names:
+        # The order of the nodes is that of the bytes.
+        insort(names, name, key=lambda name: name.encode(errors="surrogateescape"))
+    values.update(changed)
+    return {name: values[name] for name in names} if new_names else values

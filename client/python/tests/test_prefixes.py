@@ -102,10 +102,11 @@ class PrefixTest(NodeTest):
             self.assertRaises(quorate.AuthError, q.get_prefix, prefix)
             self.assertRaises(quorate.AuthError, next_view, q.follow_prefix(prefix))
 
-    def test_a_follower_of_four_shards_reaches_the_state_through_kills_of_its_node(self) -> None:
+    def test_a_follower_of_four_shards_reaches_the_state_through_kills_of_the_leader(self) -> None:
         cluster = Cluster(server(), shards=4)
         self.addCleanup(cluster.close)
-        nodes = sorted(cluster.nodes, key=cluster.leader().__ne__)
+        leader = cluster.leader()
+        nodes = sorted(cluster.nodes, key=lambda node: node is not leader)
         url = "quorate://" + ",".join(node.address for node in nodes)
         views, q = self.connect(url).follow_prefix("c/"), self.connect(url)
         state: dict[str, bytes] = {}
