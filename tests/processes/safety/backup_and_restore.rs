@@ -6,6 +6,7 @@ mod deleted_data;
 mod elapsed_time;
 mod forwarded_ports;
 mod generations;
+mod prefixes;
 mod salvage;
 mod series;
 mod settings_file;
