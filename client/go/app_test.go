@@ -56,7 +56,7 @@ func TestAnAppRefusesBadInputAtItsStart(t *testing.T) {
 		"expected int":   {good, schedule(quorate.Schedule{Name: "a", Every: day, Body: "text"})},
 		"either Cron":    {good, schedule(quorate.Schedule{Name: "a", Body: 1})},
 		"is negative":    {handler(quorate.HandlerOptions{Concurrency: -1})},
-		"below 1 ms":     {handler(quorate.HandlerOptions{TimeLimit: 60})},
+		"60*time.Second": {handler(quorate.HandlerOptions{TimeLimit: 60})},
 		"handler is nil": {func(app *quorate.App) { quorate.AddHandler(app, orders, nil, nil) }},
 		"Keep":           {func(app *quorate.App) { quorate.AddHandler(app, withoutKeep, repeatX, nil) }},
 	} {
