@@ -8,16 +8,17 @@ use bytes::Bytes;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
-use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
+use quorate_protocol::limits::LOCK_TTL;
 use quorate_security::{Flags, Servers, Target, UrlText, input};
 
 use crate::error::CliError;
 use crate::job_arguments::{JobVerb, QueueVerb};
 use crate::shell_words;
 use crate::shell_words::word;
+use crate::typed_time::milliseconds;
 
 /// Sends commands to a Quorate cluster. `quorate SET key value` sends one command; `quorate help`
-/// lists all commands. Without a command, `quorate` reads commands line by line.
+/// shows the main ones. Without a command, `quorate` reads commands line by line.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, disable_help_subcommand = true, after_help = AFTER_HELP)]
 pub(crate) struct Args {
@@ -439,12 +440,11 @@ pub(crate) struct NodeArgs {
 pub(crate) struct LockArgs {
     /// The name of the lock.
     pub(crate) name: OsString,
-    /// The lease, such as 30s; a number alone means milliseconds. It is renewed while the program
+    /// The lease, such as 30s. It is renewed while the program
     /// runs. With at least 8s, the lock survives the loss of a node.
     #[arg(long, value_name = "TIME", value_parser = |text: &str| milliseconds(text, LEASE_MIN_MS))]
     pub(crate) ttl: Option<u64>,
-    /// How long to wait for the lock, such as 5m; a number alone means milliseconds. Default: no
-    /// waiting.
+    /// How long to wait for the lock, such as 5m. Default: no waiting.
     #[arg(long, value_name = "TIME", value_parser = |text: &str| milliseconds(text, 0))]
     pub(crate) wait: Option<u64>,
     /// The name of the owner. Default: a unique name.
@@ -460,14 +460,6 @@ pub(crate) struct LockArgs {
 
 /// A shorter lease could not be renewed in time.
 const LEASE_MIN_MS: u64 = 100;
-
-fn milliseconds(text: &str, min: u64) -> Result<u64, String> {
-    match input::milliseconds(text).map_err(|error| error.to_string())? {
-        ms if ms < min => Err(format!("{ms} ms is below the minimum of {min} ms; for seconds, write {ms}s")),
-        ms if ms > DURATION_MAX => Err(format!("the maximum is {} days", DURATION_MAX / 86_400_000)),
-        ms => Ok(ms),
-    }
-}
 
 fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(input::path)
@@ -554,7 +546,8 @@ mod tests {
 
     #[test]
     fn arguments_after_two_dashes_belong_to_the_program() {
-        let Some(Verb::Lock(lock)) = parsed("quorate lock a --ttl 500 --wait 7 -- sh -c true --wait").verb
+        let Some(Verb::Lock(lock)) =
+            parsed("quorate lock a --ttl 500ms --wait 7ms -- sh -c true --wait").verb
         else {
             panic!("lock is a subcommand of quorate")
         };
@@ -564,7 +557,7 @@ mod tests {
             panic!("lock is a subcommand of quorate")
         };
         assert!(lock.check().is_err());
-        let Some(Verb::Lock(lock)) = parsed("quorate lock a --ttl 500").verb else {
+        let Some(Verb::Lock(lock)) = parsed("quorate lock a --ttl 500ms").verb else {
             panic!("lock is a subcommand of quorate")
         };
         assert!(lock.as_command().is_err());

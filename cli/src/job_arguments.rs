@@ -4,7 +4,6 @@ use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::TypedValueParser as _;
 use quorate_inspection::{STATES, SearchCursor};
-use quorate_security::input;
 
 use crate::shell_words::word;
 use crate::typed_time;
@@ -147,7 +146,7 @@ pub(crate) struct JobSearch {
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) count: u16,
     /// Stop the search after this time, such as 2m; a number alone means milliseconds.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = input::milliseconds)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = |text: &str| typed_time::milliseconds(text, 0))]
     pub(crate) timeout: u64,
 }
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
+use quorate_protocol::line;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
 use rustix::process::getegid;
@@ -43,10 +44,11 @@ impl Screen {
         }
         let mut out = Vec::new();
         resp::encode(Dialect::Inline, reply, &mut out);
-        while out.last().is_some_and(|byte| b"\r\n".contains(byte)) {
-            out.pop();
+        // The line breaks at the end of a value belong to it.
+        out.truncate(out.len() - b"\r\n".len());
+        if !out.ends_with(b"\n") {
+            out.push(b'\n');
         }
-        out.push(b'\n');
         self.write_out(&out);
     }
 
@@ -61,7 +63,10 @@ impl Screen {
             return json_line(&json(&Reply::Array(values)));
         }
         let word = |value: &Reply| match value {
-            Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            Reply::Bulk(bytes) => match str::from_utf8(bytes) {
+                Ok(text) if !line::has_line_break(bytes) => text.to_owned(),
+                _ => line::quoted(bytes),
+            },
             other => json_line(&json(other)),
         };
         values.iter().map(word).collect::<Vec<_>>().join(" ")

@@ -85,7 +85,7 @@ pub(crate) fn run(runtime: &Runtime, mut cluster: Cluster, screen: &Screen) -> R
         // Loading fails at the first start, because the file does not exist yet.
         let _ = editor.load_history(path);
     }
-    screen.note("HELP lists all commands, HELP LOCK explains one; Tab completes names; Ctrl-D exits");
+    screen.note("HELP shows the main commands, HELP LOCK explains one; Tab completes names; Ctrl-D exits");
     // The printer keeps the line that the user is typing. Redirected output has no printer.
     let (mut pushes, mut printer) = (cluster.pushes(), editor.create_external_printer().ok());
     let print_pushes = move || {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::{Client, Message, OnExpiry, Subscribe};
 use quorate_protocol::acl::DEFAULT_USER;
-use quorate_protocol::command::{Command, ConnectionCommand, parse};
+use quorate_protocol::command::{Command, ConnectionCommand, check_typed, find_request, parse};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
 use quorate_protocol::op::{DEFAULT_GROUP, Op, Sub};
 use quorate_protocol::reply::Reply;
@@ -29,6 +29,7 @@ pub(crate) async fn once(
     words: Vec<Bytes>,
 ) -> Result<ExitCode, CliError> {
     use ConnectionCommand::{Discard, Exec, Multi, Select, Unwatch, Watch};
+    check_times(&words)?;
     let is_fetch = match parse(&words) {
         Ok(Command::Op(Op::Lock(lock))) if lock.owner.is_none() => {
             return Err(CliError::usage(
@@ -60,6 +61,17 @@ pub(crate) async fn once(
         );
     }
     result.map(|()| if ctrl_c.was_pressed() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
+}
+
+/// Refuses a time that is probably in the wrong unit, as a node does in a line of text. Other
+/// mistakes are left to the node, which may be newer than this program.
+pub(crate) fn check_times(words: &[Bytes]) -> Result<(), CliError> {
+    match find_request(words) {
+        Ok((spec, args)) if parse(words).is_ok() => {
+            check_typed(spec, args).map_err(|failure| CliError::usage(failure.text))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Sends a command and prints the reply.
@@ -102,6 +114,14 @@ pub(crate) async fn send(
                 return Err(CliError::new(NOT_DONE, hint));
             }
             moved
+        }
+        Ok(Command::Connection(ConnectionCommand::Help(_))) if !screen.is_json() => {
+            let reply = ctrl_c.run(cluster.ask_node(words)).await?;
+            let Reply::Array(lines) = reply else {
+                return Err(CliError::internal("HELP has returned no lines"));
+            };
+            lines.iter().for_each(|line| screen.reply(line));
+            return Ok(());
         }
         Ok(Command::Op(_) | Command::Script(_)) => {
             ctrl_c.run(async { cluster.client().await?.call(words).await }).await?

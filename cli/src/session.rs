@@ -3,11 +3,12 @@
 //! All lines share one connection. So a lock without an owner is held until the input ends, and
 //! later commands can acknowledge fetched messages.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_protocol::command::{Command, ConnectionCommand, TABLE, parse};
+use quorate_protocol::limits::INLINE_MAX;
+use quorate_protocol::line;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
-use quorate_protocol::resp::RequestDecoder;
 use quorate_security::input;
 use tokio::time::timeout;
 
@@ -17,8 +18,6 @@ use crate::error::CliError;
 use crate::output::Screen;
 use crate::transaction::{Transaction, check_replies};
 use crate::{raw_command, waiting};
-
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub(crate) struct Session<'a> {
     pub(crate) ctrl_c: CtrlC,
@@ -89,6 +88,7 @@ impl<'a> Session<'a> {
                 "the command was not sent, because SELECT or its transaction failed; send SELECT again",
             ));
         }
+        raw_command::check_times(&words)?;
         let command = parse(&words);
         let result = match self.transaction.handle(&command, &words, self.cluster.database()) {
             Some(reply) => reply.map(|reply| self.screen.reply(&reply)),
@@ -185,18 +185,15 @@ fn meant_command(line: &[u8]) -> Option<&'static str> {
 /// Splits a line into words. Quotes have the same meaning as in the inline text protocol. A comment
 /// has no words.
 pub(crate) fn words(line: &[u8]) -> Result<Vec<Bytes>, CliError> {
-    // Files that were joined have a mark in the middle, too.
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
-    if line.starts_with(b"#") {
+    if line::trim_start(line).starts_with(b"#") {
         return Ok(Vec::new());
     }
-    // The decoder would take a first `*` for RESP, and a single 0xff for a command of Telnet.
-    let escaped = line.iter().flat_map(|&byte| std::iter::repeat_n(byte, if byte == 0xff { 2 } else { 1 }));
-    let space = line.starts_with(b"*").then_some(b' ');
-    let mut buffer: BytesMut = space.into_iter().chain(escaped).chain(*b"\n").collect();
-    let request = RequestDecoder::default().decode(&mut buffer);
-    let request = request.map_err(|error| CliError::usage(format!("cannot parse the line: {error}")))?;
-    Ok(request.map(|request| request.args).unwrap_or_default())
+    if line.len() >= INLINE_MAX {
+        return Err(CliError::usage(format!(
+            "cannot parse the line: it exceeds the limit of {INLINE_MAX} bytes"
+        )));
+    }
+    line::words(line).map_err(|fault| CliError::usage(format!("cannot parse the line: {fault}")))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::fmt::strtime;
 use jiff::tz::Offset;
+use quorate_protocol::limits::DURATION_MAX;
 use quorate_security::input;
 
 use crate::timed_reader::now_ms;
@@ -27,6 +28,19 @@ pub(crate) fn age(text: &str) -> Result<u64, String> {
         return Err("add a unit, as in 7d, 12h or 0s".to_owned());
     }
     input::milliseconds(text).map_err(|error| error.to_string())
+}
+
+/// Parses a duration of at least `min` milliseconds. As in a line of commands, a number below 1,000
+/// needs its unit.
+pub(crate) fn milliseconds(text: &str, min: u64) -> Result<u64, String> {
+    match input::milliseconds(text).map_err(|error| error.to_string())? {
+        ms @ 1..1000 if input::number::<u64>(text).is_ok() => {
+            Err(format!("add a unit: write {ms}s for seconds, or {ms}ms for milliseconds"))
+        }
+        ms if ms < min => Err(format!("{ms} ms is below the minimum of {min} ms")),
+        ms if ms > DURATION_MAX => Err(format!("the maximum is {} days", DURATION_MAX / 86_400_000)),
+        ms => Ok(ms),
+    }
 }
 
 fn parse(text: &str, now_ms: u64) -> Option<u64> {

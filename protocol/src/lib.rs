@@ -25,6 +25,7 @@ pub mod health;
 pub mod id;
 pub mod library_keys;
 pub mod limits;
+pub mod line;
 pub mod live_messages;
 pub mod long_keys;
 pub mod members;

@@ -10,8 +10,7 @@
 //! - Memory is allocated only for bytes that have arrived, never for an announced length.
 //!   `ARGS_MAX`, `REQUEST_MAX` and `INLINE_MAX` limit the size of a request.
 //!
-//! Source: the Redis serialization protocol specification (RESP2, RESP3). Quotes in inline requests
-//! work as in redis-cli.
+//! Source: the Redis serialization protocol specification (RESP2, RESP3).
 
 use core::ops::Range;
 
@@ -20,7 +19,9 @@ use nom::character::streaming::{char, crlf, i64 as integer};
 use nom::sequence::delimited;
 use nom::{IResult, Parser};
 
+use crate::command::find;
 use crate::limits::{ARGS_MAX, INLINE_MAX, NAME_MAX, REQUEST_MAX};
+use crate::line::{self, LineFault};
 use crate::reply::Reply;
 use crate::telnet::{self, Telnet};
 
@@ -38,8 +39,8 @@ const SHORT_ARRAY_ARGS_MAX: usize = 12;
 /// `copy_args` gives each argument its own memory, up to this number of them.
 const SEPARATE_ARGS_MAX: usize = 1024;
 
-/// The reason why a request is invalid. The connection is closed after such a request. If Redis has
-/// the same error, the text is the same.
+/// The reason why a request is invalid. If Redis has the same error, the text is the same. The
+/// connection is closed after such a request, except after `Line`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The length of an array is not a number or exceeds `ARGS_MAX`.
@@ -54,8 +55,13 @@ pub enum ProtocolError {
     RequestTooLong,
     /// A line exceeds `INLINE_MAX`.
     LineTooLong,
-    /// The quotes in a line are not balanced.
-    Quotes,
+    /// A line cannot be split into words. The decoder has removed it, and can go on.
+    Line {
+        /// What is wrong.
+        fault: LineFault,
+        /// The command that the line begins with.
+        command: Option<&'static str>,
+    },
     /// An HTTP request. It is rejected so that a web page cannot send commands through a browser.
     Http,
 }
@@ -71,7 +77,7 @@ impl core::fmt::Display for ProtocolError {
             Self::BulkEnd => write!(f, "Protocol error: a bulk string does not end with CR LF"),
             Self::RequestTooLong => write!(f, "Protocol error: the request is over {REQUEST_MAX} bytes"),
             Self::LineTooLong => write!(f, "Protocol error: too big inline request"),
-            Self::Quotes => write!(f, "Protocol error: unbalanced quotes in request"),
+            Self::Line { fault, .. } => write!(f, "syntax error: {fault}"),
             Self::Http => write!(f, "Protocol error: this port does not speak HTTP"),
         }
     }
@@ -220,7 +226,7 @@ impl RequestDecoder {
     /// have arrived, or if it `is_interrupted`.
     ///
     /// # Errors
-    /// When the request is invalid. The connection must then be closed.
+    /// When the request is invalid.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<TextRequest>, ProtocolError> {
         let initial_bytes = buffer.len();
         loop {
@@ -301,8 +307,23 @@ impl RequestDecoder {
         if line.len() > INLINE_MAX {
             return Err(ProtocolError::LineTooLong);
         }
-        let line = telnet::without(&line[..end]);
-        words(line.strip_suffix(b"\r").unwrap_or(&line))
+        let text = self.telnet.text_of(&line[..end]);
+        let start = line::trim_start(text.as_deref().unwrap_or(&line));
+        let verb = start.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        let begins_with = |word: &[u8]| start.get(..5).is_some_and(|it| it.eq_ignore_ascii_case(word));
+        if begins_with(b"POST ") || begins_with(b"HOST:") {
+            return Err(ProtocolError::Http);
+        }
+        let words = text.as_deref().ok_or(LineFault::MaybeTelnet).and_then(line::words);
+        words
+            .map(Some)
+            .map_err(|fault| ProtocolError::Line { fault, command: find(verb).map(|spec| spec.name) })
+    }
+
+    /// Returns true if `buffer`, which `decode` has left, is the beginning of a command in a line.
+    #[must_use]
+    pub fn has_unended_line(&self, buffer: &[u8]) -> bool {
+        self.scanned > 0 && line::trim_start(buffer).first().is_some_and(|byte| *byte != telnet::IAC)
     }
 }
 
@@ -366,103 +387,6 @@ fn length_line(mark: u8, buffer: &mut BytesMut, error: ProtocolError) -> Result<
     Ok(Some(value))
 }
 
-/// Splits a line into words at white space.
-///
-/// Words may be quoted. `"…"` supports the escapes `\n \r \t \b \a \\ \" \xHH`, and `'…'` supports
-/// `\'`.
-fn words(line: &[u8]) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-    let upper: Vec<u8> = line.iter().take(5).map(u8::to_ascii_uppercase).collect();
-    if upper == b"POST " || upper == b"HOST:" {
-        return Err(ProtocolError::Http);
-    }
-    let mut args = Vec::new();
-    let mut rest = line.trim_ascii_start();
-    while !rest.is_empty() {
-        let (word, tail) = word(rest)?;
-        args.push(Bytes::from(word));
-        rest = tail.trim_ascii_start();
-    }
-    Ok(Some(args))
-}
-
-fn word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
-    let mut word = Vec::new();
-    while let [first, tail @ ..] = rest {
-        match first {
-            b'"' | b'\'' if word.is_empty() => {
-                let (text, tail) = if *first == b'"' { double_quoted(tail)? } else { single_quoted(tail)? };
-                // As in redis-cli, a closing quote ends the word. So another character directly
-                // after the quote is an error.
-                return match tail {
-                    [next, ..] if !next.is_ascii_whitespace() => Err(ProtocolError::Quotes),
-                    _ => Ok((text, tail)),
-                };
-            }
-            byte if byte.is_ascii_whitespace() => break,
-            byte => {
-                word.push(*byte);
-                rest = tail;
-            }
-        }
-    }
-    Ok((word, rest))
-}
-
-fn double_quoted(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
-    let mut text = Vec::new();
-    loop {
-        rest = match rest {
-            [] => return Err(ProtocolError::Quotes),
-            [b'"', tail @ ..] => return Ok((text, tail)),
-            [b'\\', b'x', a, b, tail @ ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => {
-                text.push(16 * hex(*a) + hex(*b));
-                tail
-            }
-            [b'\\', escaped, tail @ ..] => {
-                text.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                tail
-            }
-            [byte, tail @ ..] => {
-                text.push(*byte);
-                tail
-            }
-        }
-    }
-}
-
-fn single_quoted(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
-    let mut text = Vec::new();
-    loop {
-        rest = match rest {
-            [] => return Err(ProtocolError::Quotes),
-            [b'\'', tail @ ..] => return Ok((text, tail)),
-            [b'\\', b'\'', tail @ ..] => {
-                text.push(b'\'');
-                tail
-            }
-            [byte, tail @ ..] => {
-                text.push(*byte);
-                tail
-            }
-        }
-    }
-}
-
-fn hex(digit: u8) -> u8 {
-    match digit {
-        b'0'..=b'9' => digit - b'0',
-        b'a'..=b'f' => digit - b'a' + 10,
-        _ => digit - b'A' + 10,
-    }
-}
-
 /// The encoding of replies on a text connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Dialect {
@@ -516,13 +440,13 @@ pub fn encode_push(dialect: Dialect, values: &[Reply], out: &mut Vec<u8>) {
         Dialect::Inline => {
             if let [words @ .., map @ Reply::Map(_)] = values {
                 encode_push(dialect, words, out);
-                return encode(dialect, map, out);
+                return encode(dialect, &on_one_line(map), out);
             }
             for (at, value) in values.iter().enumerate() {
                 if at > 0 {
                     out.push(b' ');
                 }
-                scalar(value, out);
+                scalar(&on_one_line(value), out);
             }
             out.extend_from_slice(b"\r\n");
         }
@@ -530,6 +454,18 @@ pub fn encode_push(dialect: Dialect, values: &[Reply], out: &mut Vec<u8>) {
             head(if dialect == Dialect::Resp3 { b'>' } else { b'*' }, values.len(), out);
             values.iter().for_each(|value| resp(dialect == Dialect::Resp3, value, out));
         }
+    }
+}
+
+/// Quotes the values with line breaks, so that one pushed message cannot look like several.
+fn on_one_line(reply: &Reply) -> Reply {
+    match reply {
+        Reply::Bulk(bytes) if line::has_line_break(bytes) => Reply::text(line::quoted(bytes)),
+        Reply::Array(values) => Reply::Array(values.iter().map(on_one_line).collect()),
+        Reply::Map(pairs) => {
+            Reply::Map(pairs.iter().map(|(name, value)| (on_one_line(name), on_one_line(value))).collect())
+        }
+        other => other.clone(),
     }
 }
 
@@ -742,6 +678,7 @@ mod tests {
 
     #[test]
     fn an_invalid_request_is_rejected_with_its_reason() {
+        let quotes = ProtocolError::Line { fault: LineFault::Quotes, command: Some("SET") };
         let cases: [(&[u8], ProtocolError); 12] = [
             (b"*x\r\n", ProtocolError::MultibulkLength),
             (b"*9999999999\r\n", ProtocolError::MultibulkLength),
@@ -750,9 +687,9 @@ mod tests {
             (b"*1\r\n$99999999999\r\n", ProtocolError::BulkLength),
             (b"*1\r\n$x\r\n", ProtocolError::BulkLength),
             (b"*1\r\n$1\r\nabc", ProtocolError::BulkEnd),
-            (b"set \"a\n", ProtocolError::Quotes),
-            (b"set 'a\n", ProtocolError::Quotes),
-            (b"set \"a\"b\n", ProtocolError::Quotes),
+            (b"set \"a\n", quotes),
+            (b"set 'a\n", quotes),
+            (b"set \"a\"b\n", quotes),
             (b"POST / HTTP/1.1\r\n", ProtocolError::Http),
             (b"Host: localhost\r\n", ProtocolError::Http),
         ];
@@ -779,7 +716,10 @@ mod tests {
         for step in 1..bytes.len() {
             let requests = all(&bytes, step).expect("the input is valid");
             let texts: Vec<_> = requests.iter().map(text).collect();
-            assert_eq!(texts, [vec!["PING"], vec!["PING"], vec!["ECHO", "a\\xffb"], vec!["ECHO", "c"]]);
+            assert_eq!(
+                texts,
+                [vec!["PING"], vec!["PING"], vec!["ECHO", "a\\xffb"], vec!["ECHO", "\\xffc\\xff"]]
+            );
         }
     }
 

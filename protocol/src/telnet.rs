@@ -3,9 +3,14 @@
 //!
 //! Some Telnet clients send control sequences within a line: `IAC command`,
 //! `IAC WILL|WONT|DO|DONT option`, and `IAC SB … IAC SE`. IAC is the byte 0xFF. `IAC IAC` stands
-//! for a data byte 0xFF. If IAC is followed by a byte that is not a command, only IAC is removed.
+//! for a data byte 0xFF. If IAC is followed by a byte that is not a command, both are text.
+//!
+//! In other encodings than UTF-8, 0xFF is a letter. A client is known as Telnet once it has
+//! negotiated an option before the text of a line, as it also does for Ctrl-C.
 //!
 //! Invariants:
+//! - Nothing is removed from the text of a line, unless the client is known as Telnet. A line of
+//!   another client with a possible sequence is refused.
 //! - The decoder stores its position in the current sequence. So a sequence may arrive in
 //!   several parts.
 //! - A line feed byte within a sequence does not end the line. For example, a terminal with ten
@@ -32,6 +37,8 @@ const DO: u8 = 253;
 const DONT: u8 = 254;
 /// After Ctrl-C, a client asks for this option, and discards all output until the answer.
 const TIMING_MARK: u8 = 6;
+/// The options that clients offer have lower numbers, and letters have higher ones.
+const OPTIONS_END: u8 = b'A';
 
 /// The state of the decoder: where the next byte is in a control sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -73,6 +80,7 @@ pub(crate) struct Telnet {
     state: State,
     /// True if the present line has begun with text.
     has_text: bool,
+    is_known: bool,
     answers: Vec<u8>,
 }
 
@@ -86,11 +94,15 @@ impl Telnet {
             self.has_text = buffer.first() != Some(&IAC);
         }
         while let Some(rest) = buffer.get(at..) {
+            if self.has_text && !self.is_known {
+                return memchr::memchr(b'\n', rest).map(|end| at + end);
+            }
             if self.state == State::Text {
                 at += rest.iter().position(|&byte| byte == b'\n' || byte == IAC)?;
             }
             let byte = *buffer.get(at)?;
             self.answer(byte);
+            self.is_known |= matches!(self.state, State::Option(_)) && byte < OPTIONS_END;
             let is_text = self.state.advance(byte);
             self.has_text |= is_text;
             let is_end = if self.has_text { is_text && byte == b'\n' } else { self.state == State::Text };
@@ -100,6 +112,28 @@ impl Telnet {
             at += 1;
         }
         None
+    }
+
+    /// Returns the text of the line whose end `find_end` has just found. Returns `None` if it is
+    /// unclear whether the line has a control sequence.
+    pub(crate) fn text_of(&self, line: &[u8]) -> Option<Vec<u8>> {
+        if !self.has_text {
+            return Some(Vec::new());
+        }
+        if !self.is_known {
+            return (!line.windows(2).any(|pair| pair[0] == IAC && pair[1] >= EOF)).then(|| line.to_vec());
+        }
+        let (mut state, mut text) = (State::Text, Vec::new());
+        for &byte in line {
+            if state == State::Command && byte < EOF {
+                text.push(IAC);
+            }
+            if state.advance(byte) {
+                text.push(byte);
+            }
+        }
+        text.extend((state == State::Command).then_some(IAC));
+        Some(text)
     }
 
     fn answer(&mut self, byte: u8) {
@@ -118,10 +152,4 @@ impl Telnet {
             output.extend(core::mem::take(&mut self.answers));
         }
     }
-}
-
-/// Returns a line without its Telnet control sequences.
-pub(crate) fn without(line: &[u8]) -> Vec<u8> {
-    let mut state = State::Text;
-    line.iter().copied().filter(|&byte| state.advance(byte)).collect()
 }

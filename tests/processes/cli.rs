@@ -106,7 +106,7 @@ fn any_command_can_be_sent_and_its_result_sets_the_exit_code() {
     fails(&cluster, &["NOSUCH", "x"], 1, "unknown command 'NOSUCH'");
     fails(&cluster, &["--output", "json", "GET"], 1, r#"{"error":{"code":"ERR""#);
     fails(&cluster, &["LOCK", "db"], 2, "quorate lock NAME -- PROGRAM");
-    fails(&cluster, &["lock", "db", "--ttl", "500"], 2, "give the program to run");
+    fails(&cluster, &["lock", "db", "--ttl", "500ms"], 2, "give the program to run");
     fails(&cluster, &["--nosuch"], 2, "--nosuch");
     let [port] = free_ports();
     let unused = format!("127.0.0.1:{port}");
@@ -260,11 +260,11 @@ fn a_program_runs_while_its_lock_is_held() {
     let output = run(Command::new("mkfifo").arg(&fifo), "");
     assert_eq!(output.code, Some(0), "{output:?}");
     let fifo = fifo.to_str().expect("the path is UTF-8").to_owned();
-    let words = ["lock", "db", "--owner", "job", "--ttl", "400", "--", "sh", "-c", script, &fifo];
+    let words = ["lock", "db", "--owner", "job", "--ttl", "400ms", "--", "sh", "-c", script, &fifo];
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     for _ in 0..4 {
-        let output = run_cli(&cluster, &["lock", "db", "--wait", "300", "--", "true"]);
+        let output = run_cli(&cluster, &["lock", "db", "--wait", "300ms", "--", "true"]);
         assert_eq!(output.code, Some(73), "{output:?}");
         assert!(output.err.contains("held by another owner"), "{output:?}");
     }
@@ -277,7 +277,7 @@ fn a_program_runs_while_its_lock_is_held() {
 fn a_program_ends_when_its_lock_is_lost() {
     let mut cluster = Cluster::start(1);
     let script = "trap 'echo ended; exit 3' TERM; echo up; while :; do sleep 0.05; done";
-    let words = ["lock", "db", "--owner", "job", "--ttl", "400", "--", "sh", "-c", script];
+    let words = ["lock", "db", "--owner", "job", "--ttl", "400ms", "--", "sh", "-c", script];
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     assert_eq!(stdout(&cluster, &["UNLOCK", "db", "OWNER", "job"]), "1\n");

@@ -186,7 +186,7 @@ fn a_script_behind_a_waiting_command_gets_a_true_error_when_the_memory_is_full()
     let _clients = reach_limit(&node);
     let script = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "n"].into_iter().chain(["x"; 5000]);
     let mut late = node.connect();
-    late.try_send(&[&b"LOCK l WAIT 300\r\n"[..], &resp::encode(script)].concat());
+    late.try_send(&[&b"LOCK l WAIT 300ms\r\n"[..], &resp::encode(script)].concat());
     let rest = late.rest();
     let has_run = holder.ask("EXISTS n") != "0";
     assert!(rest.contains("-INDOUBT") || (rest.contains("-BUSY") && !has_run), "{rest}");

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::io::Write;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorate_harness::raw_connection::{Socket, encoded, request};
@@ -87,7 +87,7 @@ fn invalid_text_gets_an_error_and_closes_the_connection() {
     let node = Node::start();
     let long = vec![b'a'; INLINE_MAX + 100];
     let many = format!("*{}\r\n", ARGS_MAX + 1);
-    let cases: [(&[u8], &str); 14] = [
+    let cases: [(&[u8], &str); 13] = [
         (b"*x\r\n", "invalid multibulk length"),
         (b"*99999999999999999999\r\n", "invalid multibulk length"),
         (many.as_bytes(), "invalid multibulk length"),
@@ -97,8 +97,7 @@ fn invalid_text_gets_an_error_and_closes_the_connection() {
         (b"*1\r\n$4\r\nPINGPONG\r\n", "does not end with CR LF"),
         (b"*1111111111111111111111111111111111111111", "invalid multibulk length"),
         (&long, "too big inline request"),
-        (b"SET k \"open\r\n", "unbalanced quotes"),
-        (b"SET k \"a\"b\r\n", "unbalanced quotes"),
+        (b"POST /\" HTTP/1.1\r\nSET k v\r\n", "does not speak HTTP"),
         (b"POST / HTTP/1.1\r\nHost: x\r\n\r\n", "does not speak HTTP"),
         (b"Host: 127.0.0.1:7411\r\n", "does not speak HTTP"),
         (b"PING\r\nhost: 127.0.0.1\r\nPING\r\n", "does not speak HTTP"),
@@ -139,6 +138,52 @@ fn a_wrong_command_gets_an_error_and_keeps_the_connection_open() {
 }
 
 #[test]
+fn a_line_is_stored_as_it_was_sent_or_refused() {
+    let node = Node::start();
+    let mut socket = node.connect();
+    // The first three have Russian words in Windows-1251, where 0xFF is a letter.
+    let cases: [(&[u8], Result<&[u8], &str>); 8] = [
+        (b"\xcc\xe0\xf0\xe8\xff", Ok(b"\xcc\xe0\xf0\xe8\xff")),
+        (b"\xef\xff\xf2\xfc", Err("write \\xff within double quotes")),
+        (b"\xf1\xe8\xed\xff\xff", Err("write \\xff within double quotes")),
+        (b"a\xff\xfab", Err("write \\xff within double quotes")),
+        (b"\xff\xe1", Ok(b"\xff\xe1")),
+        (br#""\xff\xf2""#, Ok(b"\xff\xf2")),
+        (br#""C:\data""#, Err("unknown escape \\d")),
+        (b"a\rGET", Err("a CR stands within the line")),
+    ];
+    for end in [&b"\n"[..], b"\r\n"] {
+        for (value, outcome) in cases {
+            socket.send(&[b"SET k old\nSET k ", value, end, b"GET k\n"].concat());
+            assert_eq!(socket.line(), "+OK");
+            let reply = socket.line();
+            assert!(reply.contains(outcome.err().unwrap_or("+OK")), "{}: {reply}", value.escape_ascii());
+            socket.expect(&[outcome.unwrap_or(b"old"), b"\r\n"].concat());
+        }
+    }
+}
+
+#[test]
+fn a_file_may_have_a_mark_and_its_unended_line_does_not_run() {
+    let cluster = Cluster::start(1);
+    let through_nc = |file: &str| {
+        let mut stream = TcpStream::connect(cluster.address(1)).expect("the node listens");
+        stream.write_all(file.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Write)).expect("it reads");
+        std::io::read_to_string(stream).expect("the replies are text")
+    };
+    let unended = "-ERR the last line has no line end, so it did not run; end each line with LF or CR LF\r\n";
+    assert_eq!(through_nc("\u{feff}SET a 1\r\n\u{feff}SET b 2\r\nDEL a"), format!("+OK\r\n+OK\r\n{unended}"));
+    assert_eq!(through_nc("DEL b"), unended);
+    assert_eq!(through_nc("MULTI\nDEL a\nEXEC"), format!("+OK\r\n+QUEUED\r\n{unended}"));
+    assert_eq!(through_nc("EVAL 'return 7' 0\nDEL a"), format!("7\r\n{unended}"));
+    assert_eq!(
+        through_nc(&("INCR n\n".repeat(5000) + "DEL a")).split_once("\r\n5000\r\n").map(|it| it.1),
+        Some(unended)
+    );
+    assert_eq!(through_nc("GET a\nGET b\n  \r"), "1\r\n2\r\n");
+}
+
+#[test]
 fn telnet_gets_its_answers_and_the_session_goes_on() {
     let node = Node::start();
     let mut telnet = node.connect();
@@ -153,6 +198,8 @@ fn telnet_gets_its_answers_and_the_session_goes_on() {
         telnet.send(b"PING\r\n");
         assert_eq!(telnet.line(), "+PONG");
     }
+    telnet.send(b"ECHO a\xff\xff\xff\xf1b\r\n");
+    telnet.expect(b"a\xffb\r\n");
     telnet.send(b"\xff\xf6*2\r\n$4\r\nECHO\r\n$3\r\n\xff\xfd\x06\r\n");
     telnet.expect(b"[yes] $3\r\n\xff\xfd\x06\r\n");
     node.check_serves();

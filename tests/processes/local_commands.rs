@@ -61,7 +61,7 @@ fn stored_input_is_answered_completely() {
     let cluster = Cluster::start(1);
     let mut client = Socket::new(cluster.address(1));
     // Behind a full pipeline that waits, the node stores what follows.
-    let waiting = format!("GETV k AFTER 0 WAIT 500\n{}", "PING\n".repeat(1024));
+    let waiting = format!("GETV k AFTER 0 WAIT 500ms\n{}", "PING\n".repeat(1024));
     let gets = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(30_000);
     client.send(format!("{waiting}{gets}{}QUIT\n", "\n*0\r\n".repeat(100_000)).as_bytes());
     assert!(client.rest().ends_with(&format!("+PONG\r\n{}+OK\r\n", "$-1\r\n".repeat(30_000))));

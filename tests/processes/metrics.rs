@@ -108,7 +108,7 @@ fn the_sum_over_all_nodes_counts_each_lock_and_message_once() {
 fn what_is_dropped_without_a_command_is_counted_once() {
     let cluster = Cluster::start(3);
     let mut client = cluster.client(1);
-    let lines = "PUB brief m TTL 1; QSET unread LEASE 5000; GROUPDEL unread default; PUB unread m; PUB unread m; \
+    let lines = "PUB brief m TTL 1ms; QSET unread LEASE 5000; GROUPDEL unread default; PUB unread m; PUB unread m; \
                  PUB once m ID a UNIQUE u; PUB once m ID a; PUB once m UNIQUE u; PUB once m ID a; \
                  QSET window DEDUP 1000; PUB window m ID a; PUB idle m; PURGE idle; LOCK a; LOCK b";
     lines.split("; ").for_each(|line| assert!(!client.ask(line).starts_with('-'), "{line}"));

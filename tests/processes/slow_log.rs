@@ -60,7 +60,7 @@ fn scripts_transactions_and_frames_appear() {
         "PUB t x",
         "EXEC",
     ];
-    lines.into_iter().chain(["FETCH empty BLOCK 1"]).for_each(|line| drop(ask(&mut client, line)));
+    lines.into_iter().chain(["FETCH empty BLOCK 1ms"]).for_each(|line| drop(ask(&mut client, line)));
     frames.ask(request(1, "INCR m"));
     frames.ask(request(1, "EXEC 0 2 INCR m"));
     let expected = [lines[1], lines[2], "MULTI", "EXEC INCR PUB", "INCR m", "EXEC 0 2 INCR m"];

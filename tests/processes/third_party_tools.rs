@@ -104,7 +104,7 @@ fn nc_works_with_every_node() {
     assert!(lines[0].starts_with("-ERR wrong number of arguments for 'set' command; usage: SET key value"));
     assert!(lines[1].starts_with("-ERR unknown command 'NONSENSE', with args beginning with: '1'"));
     assert_eq!(lines[2..], ["+OK", "b"]);
-    assert!(nc(1, "HELP\n").contains("LOCK name"));
+    assert!(nc(1, "HELP\n").contains("LOCK db"));
     let browser = nc(1, "POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen 1\r\n");
     assert!(!browser.contains("+OK"), "a web page must not be able to send commands: {browser}");
     assert_eq!(nc(1, "GET stolen\n"), "(nil)\n");

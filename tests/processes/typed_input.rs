@@ -243,21 +243,16 @@ fn bench_client_reads_the_same_forms() {
 #[test]
 fn a_unix_time_in_the_wrong_unit_is_logged_once_by_the_node_of_the_client() {
     let cluster = Cluster::start(3);
-    let mut client = cluster.client(1);
-    for line in
-        ["PUB later x AT 4000000000000", "PEXPIREAT k 1", "PUB t x AT 1893456000", "PUB t y AT 1893456000"]
-    {
-        assert!(!client.ask(line).starts_with('-'), "{line}");
+    cluster.resp_client(1).ask(["PEXPIREAT", "k", "1"]);
+    for _ in 0..2 {
+        cluster.resp_client(2).ask(["SET", "k", "v", "PXAT", "1893456000"]);
+        cluster.resp_client(3).ask(["EXPIREAT", "k", "1893456000000"]);
     }
-    assert!(client.ask_all("FETCH t").contains('x'));
-    cluster.client(2).ask("SET k v PXAT 1893456000");
-    cluster.client(3).ask("EXPIREAT k 1893456000000");
-    for (id, text) in
-        [(1, "PUB t with AT 1893456000"), (2, "Is it in seconds? PXAT"), (3, "EXPIREAT take seconds")]
-    {
+    for (id, text) in [(2, "Is it in seconds? PXAT"), (3, "EXPIREAT take seconds")] {
         poll(text, || cluster.log(id).contains(text).then_some(()));
         assert_eq!(cluster.log(id).matches("at most once a minute").count(), 1, "{}", cluster.log(id));
     }
+    assert!(!cluster.log(1).contains("at most once a minute"), "{}", cluster.log(1));
 }
 
 #[test]
@@ -282,4 +277,24 @@ fn files_may_have_any_line_end_and_utf_16() {
         fs::write(&path, form).unwrap();
         assert_eq!(run(Command::new(cli()).args(["secret", "ca"]).arg(&path), "").out, expected);
     }
+}
+
+#[test]
+fn a_ca_file_may_be_saved_by_windows() {
+    let (cluster, machine) = (Cluster::start_secured(1), Machine::new());
+    let pem = cluster.secret_file().secret().client_ca_pem().replace('\n', "\r\n");
+    let ping = |bytes: Vec<u8>| {
+        let path = machine.path().join("ca.pem");
+        fs::write(&path, bytes).unwrap();
+        let server = cluster.address(1).to_string();
+        run(Command::new(cli()).args(["--server", &server, "--ca-file"]).arg(&path).arg("ready"), "")
+    };
+    let marked = format!("\u{feff}{pem}");
+    let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+    for bytes in [marked.clone().into(), utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes)] {
+        let output = ping(bytes);
+        assert_eq!(output.code, Some(0), "{output:?}");
+    }
+    let output = ping(utf16(&pem, u16::to_le_bytes));
+    assert!(output.err.contains("UTF-16 without a mark; save it as UTF-8"), "{output:?}");
 }

@@ -90,6 +90,33 @@ fn a_write_through_another_node_invalidates_a_cached_key_and_is_logged() {
     }
 }
 
+/// The sessions in the manual's page on the cache show all four states.
+#[test]
+fn the_manual_shows_each_state_of_the_cache() {
+    let page = include_str!("../../docs/concepts/cache.md");
+    let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let sessions: Vec<(&str, usize)> = blocks.zip([1, 2, 1]).collect();
+    assert!(["I", "E", "S", "M"].iter().all(|state| page.contains(&format!("local_state: {state}"))));
+    let cluster = Cluster::start(3);
+    let is_command = |line: &&str| ["SET ", "GET ", "CACHEINFO "].iter().any(|name| line.starts_with(name));
+    let mut round = 0;
+    // On a slow machine, a cache lease may end between two commands. Then the test tries again.
+    poll("the replies that the manual shows", || {
+        round += 1;
+        for (session, node) in &sessions {
+            let (mut client, mut reply) = (cluster.client(*node), String::new());
+            for line in session.lines().filter(|line| !line.starts_with("$ nc") && *line != "…") {
+                if is_command(&line) {
+                    reply = client.ask_all(&line.replace("price", &format!("price{round}")));
+                } else {
+                    reply = reply.split_once(&format!("{line}\n"))?.1.to_owned();
+                }
+            }
+        }
+        Some(())
+    });
+}
+
 /// Every node reports the same leader and the same address of the leader.
 #[test]
 fn every_node_names_the_leader() {

@@ -146,7 +146,7 @@ def measure_dead_letters(server: str) -> None:
         q.call("QSET", "old", "ONEXPIRY", "DEAD")
         with socket.create_connection(("127.0.0.1", cluster.leader().port)) as raw, raw.makefile() as replies:
             for _ in range(1000):
-                raw.sendall(b"PUB old body TTL 1\r\n" * 1000)
+                raw.sendall(b"PUB old body TTL 1ms\r\n" * 1000)
                 assert all(replies.readline().strip().isdigit() for _ in range(1000))
 
         def dead() -> int:

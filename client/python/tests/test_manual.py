@@ -79,7 +79,7 @@ class ManualTest(PageTest):
         self.open("docs/coding/locks.md")
         # Alice's lease need not last 10 s.
         late = "A client that wakes up too late"
-        self.dialogues[late] = [self.dialogues[late][0].replace("TTL 10000", "TTL 100")]
+        self.dialogues[late] = [self.dialogues[late][0].replace("TTL 10000", "TTL 100ms")]
         for heading in late, "Without a library", "Keep thousands of leases alive with one command":
             self.converse(heading)
 

@@ -55,9 +55,9 @@ const EVICTED_PER_MESSAGE_MAX: usize = 512;
 /// for a later end, so on a long link several are on their way.
 const REPEAT_REQUEST_US: u64 = 2 * TICK;
 /// A node that caches keys of a shard renews its lease until this long after the last read of the
-/// shard. So a client that reads a key every few seconds still finds the key in the cache. Without
-/// reads, the renewals soon end.
-const IDLE_LEASE_US: u64 = 10_000_000;
+/// shard. So a client that reads a key now and then, or a person who types, still finds the key in
+/// the cache. Without reads, the renewals end.
+const IDLE_LEASE_US: u64 = 120_000_000;
 /// A node that caches no keys of a shard renews its lease only until this long after the last read
 /// of the shard. The time is not 0, because the reply to a read in progress may still bring a key.
 const IDLE_EMPTY_LEASE_US: u64 = 3 * TICK;

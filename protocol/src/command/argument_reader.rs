@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::times::{LIKE_SECONDS, TOO_LATE, UNCLEAR_MS, duration_ms, not_unix_ms};
 use crate::database::Database;
 use crate::limits::{
     ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEY_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
@@ -16,9 +17,6 @@ use crate::reply::{Code, Failure};
 
 /// Words that people write behind a time.
 const TIME_UNITS: [&str; 9] = ["ms", "s", "sec", "seconds", "m", "min", "minutes", "h", "hours"];
-
-/// The units that may follow the digits of a duration, and their milliseconds.
-const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// The maximum number of names in COMMAND DOCS and COMMAND INFO, and of patterns in CONFIG GET.
 pub(super) const LOOKUPS_MAX: usize = 10_000;
@@ -31,6 +29,8 @@ pub struct Words<'a> {
     pub(super) name: &'static str,
     pub(super) syntax: &'static str,
     pub(super) rest: &'a [Bytes],
+    /// True if a person may have typed the command. See `check_typed`.
+    pub(super) is_typed: bool,
 }
 
 impl<'a> Words<'a> {
@@ -198,7 +198,7 @@ impl<'a> Words<'a> {
         self.number("TOKEN", 1, i64::MAX as u64)
     }
 
-    /// Reads a duration in milliseconds. It must be at least `low`.
+    /// Reads a duration, and returns its milliseconds. They must be at least `low`.
     pub(super) fn millis(&mut self, what: &str, low: u64) -> Result<u64, Failure> {
         self.millis_up_to(what, low, DURATION_MAX)
     }
@@ -211,15 +211,18 @@ impl<'a> Words<'a> {
     /// Like `long_millis`, but a number without a unit is an error.
     pub(super) fn millis_with_unit(&mut self, name: &str, min: u64) -> Result<u64, Failure> {
         if let Some(word) = self.rest.first().filter(|word| integer(word).is_some_and(|number| number > 0)) {
-            let number = shown(word);
-            let text = format!("{name} needs a unit, as in {number}s; the units are ms, s, m, h and d");
-            return Err(failure(Code::Err, text));
+            return Err(needs_unit(name, word));
         }
         self.long_millis(name, min)
     }
 
     fn millis_up_to(&mut self, what: &str, low: u64, high: u64) -> Result<u64, Failure> {
         let word = self.borrow_next()?;
+        // `TTL 30 s` gets the error about its last word.
+        let has_unit_apart = self.rest.first().is_some_and(is_time_unit);
+        if self.is_typed && !has_unit_apart && integer(word).is_some_and(|ms| UNCLEAR_MS.contains(&ms)) {
+            return Err(needs_unit(what, word));
+        }
         duration_ms(word).filter(|ms| (low..=high).contains(ms)).ok_or_else(|| {
             let text = format!(
                 "{what} must be a number from {low} to {high}, not {}; the unit is milliseconds, unless you \
@@ -228,6 +231,21 @@ impl<'a> Words<'a> {
             );
             failure(Code::Err, text)
         })
+    }
+
+    /// Reads a Unix time in milliseconds, and refuses one that looks like seconds.
+    pub(super) fn unix_ms(&mut self, what: &str, low: u64) -> Result<u64, Failure> {
+        let ms = self.number(what, low, i64::MAX.cast_unsigned());
+        let ms = ms.map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))?;
+        if LIKE_SECONDS.contains(&ms) { Err(not_unix_ms(what, ms)) } else { Ok(ms) }
+    }
+
+    /// Like `unix_ms`, for the time at which something is due. A person who types a small number
+    /// means a delay or a time of day.
+    pub(super) fn due_ms(&mut self, what: &str) -> Result<u64, Failure> {
+        let ms = self.unix_ms(what, 1)?;
+        let is_doubtful = TOO_LATE.contains(&ms) || (self.is_typed && ms < *LIKE_SECONDS.start());
+        if is_doubtful { Err(not_unix_ms(what, ms)) } else { Ok(ms) }
     }
 
     pub(super) fn count(&mut self, what: &str, high: u32) -> Result<u32, Failure> {
@@ -248,9 +266,8 @@ impl<'a> Words<'a> {
     ) -> Result<Option<&'static str>, Failure> {
         let Some(word) = self.rest.first() else { return Ok(None) };
         let Some(at) = known.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
-            let is_unit = TIME_UNITS.iter().any(|unit| word.eq_ignore_ascii_case(unit.as_bytes()));
             let advice = match self.name {
-                _ if is_unit && *seen != 0 => "; write a time and its unit as one word, as in 30s",
+                _ if is_time_unit(word) && *seen != 0 => "; write a time and its unit as one word, as in 30s",
                 "PUB" if *seen == 0 => "; quote the message if it has spaces",
                 "SET" if *seen == 0 => "; quote the value if it has spaces",
                 _ => "",
@@ -264,6 +281,18 @@ impl<'a> Words<'a> {
         *seen |= 1 << at;
         Ok(Some(known[at]))
     }
+}
+
+fn is_time_unit(word: &Bytes) -> bool {
+    TIME_UNITS.iter().any(|unit| word.eq_ignore_ascii_case(unit.as_bytes()))
+}
+
+fn needs_unit(what: &str, number: &Bytes) -> Failure {
+    let number = shown(number);
+    let text = format!(
+        "syntax error: {what} needs a unit: write {number}s for seconds, or {number}ms for milliseconds"
+    );
+    failure(Code::Err, text)
 }
 
 /// The error for a number that is not that of a database.
@@ -301,15 +330,6 @@ pub(super) fn integer(word: &[u8]) -> Option<i64> {
         );
     }
     core::str::from_utf8(word).ok()?.parse().ok().filter(|_| !word.starts_with(b"+"))
-}
-
-/// Parses a duration: a whole number of milliseconds, or a whole number with one of the `UNITS`.
-fn duration_ms(word: &[u8]) -> Option<u64> {
-    let (digits, unit_ms) = UNITS
-        .iter()
-        .find_map(|(unit, ms)| Some((word.strip_suffix(unit.as_bytes())?, *ms)))
-        .unwrap_or((word, 1));
-    u64::try_from(integer(digits)?).ok()?.checked_mul(unit_ms)
 }
 
 pub(super) fn failure(code: Code, text: impl Into<String>) -> Failure {

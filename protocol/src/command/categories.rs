@@ -244,7 +244,7 @@ pub(super) fn check_command_rules(rules: &[UserRule], words: &[Bytes]) -> Result
         }
         let mut covered = Verb::all().filter(|verb| verb.is_covered_by(name)).peekable();
         let why = if covered.peek().is_none() {
-            "unknown command or category; HELP lists the commands, and ACL CAT lists the categories"
+            "unknown command or category; HELP COMMANDS lists the commands, and ACL CAT lists the categories"
         } else if !allows && covered.all(Verb::is_always_allowed) {
             "every user may use this command; leave this rule out"
         } else {

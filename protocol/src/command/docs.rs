@@ -1,4 +1,4 @@
-//! Converts the command table into text for users: the replies to HELP and COMMAND, and the
+//! Converts the command table into text for users: the replies to COMMAND, and the
 //! generated parts of the pages in docs/reference/commands/.
 
 use std::collections::BTreeSet;
@@ -77,25 +77,6 @@ fn docs_row(spec: &Spec) -> Reply {
     )
 }
 
-/// The reply to HELP: readable text, one line for each command. Returns `None` if there is no
-/// command with the given name.
-#[must_use]
-pub fn help(verb: Option<&[u8]>) -> Option<Reply> {
-    let lines = match verb {
-        Some(verb) => {
-            let spec = find(verb)?;
-            vec![
-                spec.syntax.to_owned(),
-                spec.summary.to_owned(),
-                format!("reply: {}", spec.reply),
-                format!("safe to send again: {}", spec.resend.text()),
-            ]
-        }
-        None => TABLE.iter().map(|spec| spec.syntax.to_owned()).collect(),
-    };
-    Some(Reply::Array(lines.into_iter().map(Reply::text).collect()))
-}
-
 /// The column at which the lines of the manual end.
 const LINE_WIDTH_MAX: usize = 120;
 
@@ -118,7 +99,10 @@ pub(super) fn reference_pages() -> Vec<(String, String)> {
         let specs = || TABLE.iter().filter(|spec| spec.family == family);
         let link = |spec: &Spec| format!("[{}]({file}#{})", spec.name, spec.name.to_ascii_lowercase());
         let links: Vec<String> = specs().map(link).collect();
-        index.extend([format!("\n## [{}]({file})\n\n", family.title()), wrap(&links.join(", "))]);
+        index.extend([
+            format!("\n## [{}]({file})\n\n", family.title()),
+            wrap(&links.join(", "), LINE_WIDTH_MAX),
+        ]);
         let sections: String = specs().map(reference_section).collect();
         pages.push((file, format!("\n## Commands\n\n{LEGEND_LINK}\n{sections}")));
     }
@@ -138,15 +122,15 @@ fn reference_section(spec: &Spec) -> String {
         spec.summary.to_owned(),
         format!("**Reply:** {}. {resend}", spec.reply),
     ];
-    format!("\n### {}\n\n{}", spec.name, paragraphs.map(|text| wrap(&text)).join("\n"))
+    format!("\n### {}\n\n{}", spec.name, paragraphs.map(|text| wrap(&text, LINE_WIDTH_MAX)).join("\n"))
 }
 
 /// Breaks a paragraph into lines.
-fn wrap(paragraph: &str) -> String {
+pub(super) fn wrap(paragraph: &str, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in paragraph.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if line.len() + 1 + word.len() <= LINE_WIDTH_MAX => line.extend([" ", word]),
+            Some(line) if line.len() + 1 + word.len() <= width => line.extend([" ", word]),
             _ => lines.push(word.to_owned()),
         }
     }

@@ -58,12 +58,6 @@ fn cursor(words: &mut Words<'_>) -> Result<u64, Failure> {
     }
 }
 
-fn unix_ms(words: &mut Words<'_>, option: &str) -> Result<u64, Failure> {
-    words
-        .number(option, 0, NUMBER_MAX)
-        .map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))
-}
-
 pub(super) fn list(words: &mut Words<'_>) -> Parsed {
     let mut list = ListEvents {
         topic: words.topic()?,
@@ -87,8 +81,8 @@ pub(super) fn list(words: &mut Words<'_>) -> Parsed {
             "COUNT" => list.count = words.count("COUNT", FETCH_MAX)?,
             "JOB" => list.job = Some(job_id(&words.next()?)?),
             "NAME" => list.name = Some(words.name("job name")?),
-            "SINCE" => list.range.0.get_or_insert_default().since = unix_ms(words, option)?,
-            "UNTIL" => list.range.0.get_or_insert_default().until = unix_ms(words, option)?,
+            "SINCE" => list.range.0.get_or_insert_default().since = words.unix_ms(option, 0)?,
+            "UNTIL" => list.range.0.get_or_insert_default().until = words.unix_ms(option, 0)?,
             "OUTCOME" => list.outcome = Some(outcome(words)?),
             "MAXBODY" => list.max_body = words.number("MAXBODY", 0, NUMBER_MAX)?,
             _ => filter_option(words, option, &mut list.filter)?,

@@ -17,6 +17,7 @@ mod cluster;
 mod connection;
 mod docs;
 mod hashes;
+mod help;
 mod history;
 mod jobs;
 mod keys;
@@ -34,6 +35,7 @@ mod sentinel;
 mod steps;
 mod table;
 mod tenants;
+mod times;
 mod users;
 mod waiting_reads;
 
@@ -41,13 +43,15 @@ pub use argument_reader::{Words, no_such_database};
 pub use binary_transaction::ExecArgs;
 pub use categories::{CATEGORIES, Verb, category_names};
 pub use client_tracking::{Track, Tracks};
-pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
+pub use docs::{command_count, command_docs, command_info, command_list, markdown};
+pub use help::help;
 pub use parsed::{
     AclCommand, ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, Eval, MasterQuery,
     NodeCommand, ScriptCommand, ScriptSource, SentinelCommand, SlowLogCommand, no_database,
 };
-pub use request::{find_request, parse, parse_as};
+pub use request::{check_typed, find_request, parse, parse_as};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};
+pub use times::doubtful_deadline;
 
 /// HELLO, INFO and scripts report this version of Redis. Client libraries derive from it which
 /// features they can use.

@@ -99,7 +99,7 @@ pub enum ConnectionCommand {
     CommandInfo(Vec<Bytes>),
     /// COMMAND DOCS [name …]: returns the documentation of these commands, or of all.
     CommandDocs(Vec<Bytes>),
-    /// HELP [command]: explains a command, or lists all.
+    /// HELP [command | topic]: explains a command or a topic, or gives an overview.
     Help(Option<Bytes>),
     /// SELECT n: selects the database of the following commands.
     Select(Database),

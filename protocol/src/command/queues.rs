@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, check_name, failure, group, integer, receipt, with_advice};
+use super::argument_reader::{Words, check_name, failure, group, integer, receipt};
 use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
 use super::steps::Parent;
@@ -54,11 +54,7 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
             "TTL" => publish.ttl = Some(words.long_millis("TTL", 1)?),
             "FENCE" => publish.fence = Some(Fence { lock: words.name("lock name")?, token: words.token()? }),
             _ if publish.start != Start::Now => return Err(words.syntax("DELAY and AT exclude each other")),
-            "AT" => {
-                let at = words.number("AT", 1, i64::MAX as u64);
-                publish.start =
-                    Start::At(at.map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))?);
-            }
+            "AT" => publish.start = Start::At(words.due_ms("AT")?),
             _ => {
                 let delay = words.long_millis("DELAY", 0)?;
                 publish.start = if delay == 0 { Start::Now } else { Start::After(delay) };

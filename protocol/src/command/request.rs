@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure};
+use super::argument_reader::{Words, failure, integer};
 use super::categories::check_command_rules;
+use super::help::instead_of;
 use super::parsed::Command;
 use super::redis_types;
 use super::table::{self, Spec, find};
+use super::times::doubtful_deadline;
 use crate::limits::REQUEST_MAX;
 use crate::op::Op;
 use crate::reply::{Code, Failure};
@@ -35,6 +37,26 @@ pub fn find_request(args: &[Bytes]) -> Result<(&'static Spec, &[Bytes]), Failure
 /// # Errors
 /// When the arguments are invalid. The error says what is wrong and what to send instead.
 pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure> {
+    parse_words(spec, rest, false)
+}
+
+/// Checks the times in a command that a person may have typed: a line of text, or the arguments of
+/// `quorate`. There, a duration below a second needs its unit, and a deadline must be plausible.
+///
+/// # Errors
+/// When a time is probably in the wrong unit. Other mistakes may be reported too.
+pub fn check_typed(spec: &'static Spec, rest: &[Bytes]) -> Result<(), Failure> {
+    // This saves most commands the time of a second parse.
+    if !rest.iter().any(|word| integer(word).is_some()) {
+        return Ok(());
+    }
+    let Command::Op(op) = parse_words(spec, rest, true)? else { return Ok(()) };
+    doubtful_deadline(&op)
+        .map_or(Ok(()), |mistake| Err(failure(Code::Err, format!("syntax error: {mistake}"))))
+}
+
+#[inline]
+fn parse_words(spec: &'static Spec, rest: &[Bytes], is_typed: bool) -> Result<Command, Failure> {
     let words = rest.len() + 1;
     let fits =
         usize::try_from(spec.arity).map_or_else(|_| words >= spec.arity.unsigned_abs(), |n| words == n);
@@ -56,7 +78,7 @@ pub fn parse_as(spec: &'static Spec, rest: &[Bytes]) -> Result<Command, Failure>
         rest.iter().map(Bytes::len).sum::<usize>() <= 4 * REQUEST_MAX,
         "the decoders limit the length of a request"
     );
-    let mut words = Words { name: spec.name, syntax: spec.syntax, rest };
+    let mut words = Words { name: spec.name, syntax: spec.syntax, rest, is_typed };
     let command = (spec.parse)(&mut words)?;
     words.end()?;
     if let Command::Op(Op::SetUser(op)) = &command {
@@ -96,6 +118,10 @@ fn unknown(verb: &Bytes, rest: &[Bytes]) -> Failure {
     }
     if let Some((kind, advice)) = redis_types::advice(verb) {
         text.push_str(&format!("(Quorate has no {kind}; {advice})"));
+    } else if let Some(advice) = instead_of(verb) {
+        text.push_str(&format!("({advice})"));
+    } else if verb.iter().filter(|byte| **byte == 0).count() > 1 {
+        text.push_str("(if the text is UTF-16, convert it to UTF-8)");
     } else if verb.eq_ignore_ascii_case(b"user") {
         text.push_str("(for a line of an ACL file such as users.acl, send ACL SETUSER instead of 'user')");
     }

@@ -252,7 +252,8 @@ pub static TABLE: &[Spec] = &[
         "Counts a value's set bits.", "the count", "O(length)"),
     row!(45 "CACHEINFO" 2 READ, ONE, Keys, Read, keys::cache_info, "CACHEINFO key",
         "Shows which nodes cache a key.",
-        "a map: key, shard, home (the shard's leader), version, holders (node and state: S shared, E exclusive, M modified)",
+        "a map: key, shard, home (the shard's leader), version, local_state (on the node that you ask: M modified, \
+         E exclusive, S shared, I no copy), holders (node and state of each copy)",
         "O(log n)"),
     row!(134 "CANCEL" -2 FAST, NONE, Connection, Never, connection::cancel, "CANCEL id | FILL key [FAILED]",
         "Cancels the waiting LOCK, FETCH, GETV, HGETV, LOCKINFO or QGET with this correlation id (binary protocol). That \
@@ -368,7 +369,8 @@ pub static TABLE: &[Spec] = &[
         "Deletes fields. The key is deleted with its last field.", "the number deleted", "O(size of the hash)"),
     row!(75 "HELLO" -1 FAST, NONE, Connection, Idempotent, connection::hello, "HELLO [2|3] [AUTH user password] [SETNAME name]",
         "Selects RESP2 or RESP3, and logs in like AUTH.", "a map that describes the server", "O(1)"),
-    row!(76 "HELP" -1 FAST, NONE, Connection, Read, connection::help, "HELP [command]", "Lists all commands, or explains one.",
+    row!(76 "HELP" -1 FAST, NONE, Connection, Read, connection::help, "HELP [command | topic]",
+        "Shows the main commands and the topics, or explains one of them. `HELP COMMANDS` lists all commands.",
         "lines of text", "O(commands)"),
     row!(141 "HEXISTS" 3 READ, ONE, Hashes, Read, hashes::exists, "HEXISTS key field",
         "Checks whether a field exists.", "1 or 0", "O(fields)"),

@@ -12,6 +12,7 @@ use crate::input::file_text;
 
 /// Twenty times a system's bundle of CAs. A wrong path, such as a device, must not fill the memory.
 const MAX_FILE_BYTES: u64 = 4 << 20;
+const PEM_START: &str = "-----BEGIN";
 
 /// Reads a text file. `what` names the file in errors.
 pub(crate) fn read(what: &str, path: &Path) -> Result<String, Error> {
@@ -23,7 +24,14 @@ pub(crate) fn read(what: &str, path: &Path) -> Result<String, Error> {
         return Err(Error(format!("the {what} {} is larger than 4 MiB; check the path", path.display())));
     }
     // The comments in a bundle of CAs may have any encoding.
-    Ok(file_text(&bytes).unwrap_or_else(|lossy| lossy))
+    let text = file_text(&bytes).unwrap_or_else(|lossy| lossy);
+    if !text.contains(PEM_START) && text.replace('\0', "").contains(PEM_START) {
+        let path = path.display();
+        return Err(Error(format!(
+            "the {what} {path} is in UTF-32, or in UTF-16 without a mark; save it as UTF-8"
+        )));
+    }
+    Ok(text)
 }
 
 /// Reads one or more certificates in PEM format.

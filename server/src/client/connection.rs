@@ -330,6 +330,11 @@ impl<S: Session, T: Stream> Connection<S, T> {
         self.reading = Reading::OnDemand;
         let is_text = S::REPLY_ORDER == ReplyOrder::AsRequested;
         if is_text {
+            // The sender may have been cut off within the line.
+            if self.may_decode() && !self.pipeline.is_closed() && self.reader.has_unended_line() {
+                let text = "the last line has no line end, so it did not run; end each line with LF or CR LF";
+                self.close_with_error(Code::Err, text.to_owned(), Unanswered::Await);
+            }
             self.pipeline.report_input_end(self.node.conn, &self.node.shared.engine_queue);
         }
         let has_left_wait = !is_text && self.pipeline.blocking_requests() > 0;

@@ -63,9 +63,8 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
         ConnectionCommand::CommandList => command_list(),
         ConnectionCommand::CommandInfo(names) => command_info(&names),
         ConnectionCommand::CommandDocs(names) => command_docs(&names),
-        ConnectionCommand::Help(verb) => {
-            help(verb.as_deref()).unwrap_or_else(|| refuse("unknown command; HELP lists all commands"))
-        }
+        ConnectionCommand::Help(verb) => help(verb.as_deref(), *dialect == Dialect::Inline)
+            .unwrap_or_else(|failure| Reply::Error(failure.into())),
         ConnectionCommand::Time => time(),
         ConnectionCommand::Reset => reset(dialect, node),
         ConnectionCommand::Auth(_)

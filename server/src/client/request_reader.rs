@@ -13,7 +13,7 @@ use quorate_protocol::before_login::Missing;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::limits::CLIENT_ALLOWANCE;
 use quorate_protocol::reply::{Code, Failure};
-use quorate_protocol::resp::{RequestDecoder, TextRequest, copy_args};
+use quorate_protocol::resp::{ProtocolError, RequestDecoder, TextRequest, copy_args};
 
 use super::blocks::{BLOCK_BYTES, Blocks};
 use super::stream::{READ_BYTES, ReadResult, Stream};
@@ -37,6 +37,20 @@ pub(super) struct InvalidRequest(pub(super) Failure);
 impl InvalidRequest {
     pub(super) fn new(why: impl ToString) -> Self {
         Self(Failure { code: Code::Err, text: why.to_string() })
+    }
+}
+
+/// A line that cannot be split into words. It fails like a command with wrong arguments.
+pub(super) struct BadLine {
+    /// The command that the line begins with.
+    command: Option<&'static str>,
+    pub(super) failure: Failure,
+}
+
+impl BadLine {
+    /// The request with which the session notes the failure, for example of a SELECT or a WATCH.
+    pub(super) fn without_arguments(&self) -> TextRequest {
+        TextRequest { args: vec![self.command.unwrap_or_default().into()], inline: true }
     }
 }
 
@@ -140,15 +154,26 @@ impl RequestReader {
         &mut self,
         may_wait: bool,
         missing: Option<Missing>,
-    ) -> Result<Option<TextRequest>, InvalidRequest> {
-        let mut request = self.text_decoder.decode(&mut self.buffer).map_err(InvalidRequest::new)?;
+    ) -> Result<Option<Result<TextRequest, BadLine>>, InvalidRequest> {
+        let mut request = match self.text_decoder.decode(&mut self.buffer) {
+            Ok(request) => request,
+            Err(error @ ProtocolError::Line { command, .. }) => {
+                return Ok(Some(Err(BadLine { command, failure: InvalidRequest::new(error).0 })));
+            }
+            Err(error) => return Err(InvalidRequest::new(error)),
+        };
         if let Some(missing) = missing {
             missing.check_text(request.as_ref(), &self.text_decoder, &self.buffer).map_err(InvalidRequest)?;
         }
         if let Some(request) = &mut request {
             self.detach(&mut request.args, may_wait);
         }
-        Ok(request)
+        Ok(request.map(Ok))
+    }
+
+    /// See `RequestDecoder::has_unended_line`.
+    pub(super) fn has_unended_line(&self) -> bool {
+        self.text_decoder.has_unended_line(&self.buffer)
     }
 
     /// See `RequestDecoder::write_telnet_answers`.

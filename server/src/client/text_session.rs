@@ -21,7 +21,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_engine::effect::ReleaseOutcome;
 use quorate_engine::effect::RequestKind;
-use quorate_protocol::command::{ClientKill, ClientSwitch, Command, ConnectionCommand, ScriptCommand};
+use quorate_protocol::command::{
+    ClientKill, ClientSwitch, Command, ConnectionCommand, ScriptCommand, check_typed,
+};
 use quorate_protocol::limits::KEYS_PER_COMMAND_MAX;
 use quorate_protocol::op::{Lock, Op, shard_of_key};
 use quorate_protocol::peer::{Push, SharedWork};
@@ -171,8 +173,17 @@ impl Session for TextSession {
             return Ok(Handled::Incomplete);
         };
         self.queued_select.begin_request(pipeline.follows_refusal(), &mut self.login);
-        let found = CommandName::FirstArgument.find(&request.args);
+        let (request, bad_line) = match request {
+            Ok(request) => (request, None),
+            Err(line) => (line.without_arguments(), Some(line.failure)),
+        };
+        let mut found = CommandName::FirstArgument.find(&request.args);
         let spec = found.as_ref().ok().map(|(spec, _)| *spec);
+        if let Some(failure) = bad_line {
+            found = Err(failure);
+        } else if request.inline && self.login.missing().is_none() {
+            found = found.and_then(|(spec, args)| check_typed(spec, args).map(|()| (spec, args)));
+        }
         let command = self.login.parse(found);
         let (is_parsed, was_in_transaction) = (command.is_ok(), self.transaction.is_open());
         // Without a login, the next commands are refused anyway, and AUTH must get through.

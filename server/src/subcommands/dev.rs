@@ -263,7 +263,7 @@ fn print_cluster(nodes: &[Node], leader: &str) {
          LOCK db                      returns a fencing token: this connection holds the lock\n\
          PUB jobs hello               returns the id of the message\n\
          SET greeting hi              returns +OK: the value is durable on a majority of the nodes\n\
-         HELP                         lists all commands\n\n\
+         HELP                         shows the main commands\n\n\
          $ redis-cli -p {two}\n\
          LOCK db                      returns (nil): the lock is held; add WAIT 60000 to wait for it\n\
          FETCH jobs                   leases the message to you for 30 s; ACK jobs ID removes it\n\n\

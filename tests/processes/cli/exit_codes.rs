@@ -7,7 +7,7 @@ fn a_command_whose_condition_does_not_hold_exits_with_73() {
     let cluster = Cluster::start(1);
     let mut other = cluster.client(1);
     other.ask_all("LOCK x OWNER ann TTL 600000\nMSET k v other w\nHSET h f 1\nPUB jobs work");
-    let not_done = "LOCK x OWNER me;LOCK x OWNER me WAIT 1;UNLOCK free OWNER me;RENEW free OWNER me;\
+    let not_done = "LOCK x OWNER me;LOCK x OWNER me WAIT 1ms;UNLOCK free OWNER me;RENEW free OWNER me;\
         FENCE x 99;KEEPALIVE 600000 me;SET k 2 NX;SET k 2 NX GET;SET none 2 XX;SET k 2 IFVER 1;SET k 2 IFEQ w GET;\
         SET k 2 IFNE v GET;SETNX k 2;MSETNX k 2;HSETNX h f 2;DELEX k IFEQ w;EXPIRE none 5;RENAMENX k other;\
         COPY k other;MOVE none 1;ACK jobs 5@1;NACK jobs 5@1;EXTEND jobs 5@1 LEASE 1000;QRETRY jobs 5;QSIGNAL jobs 5 go 1";

@@ -21,7 +21,7 @@ fn a_file_may_have_a_byte_order_mark_comments_and_crlf() {
     assert!(output.out.starts_with("OK\n#1\n1\n") && output.out.contains("lost a 1\n"), "{output:?}");
 
     let mut dialog = Dialog::piped(quorate_command(&cluster, 1, &["-o", "json"]));
-    dialog.send("LOCK b TTL 1 NOTIFY\n");
+    dialog.send("LOCK b TTL 1ms NOTIFY\n");
     dialog.expect("[\"lost\",\"b\",2]\n");
 }
 
@@ -174,7 +174,7 @@ fn at_the_prompt_ctrl_c_ends_only_the_wait() {
     other.ask("PUB jobs work");
     prompt.enter("FETCH jobs BLOCK 3600000");
     prompt.expect(" 1 work");
-    prompt.enter("FETCH jobs BLOCK 600");
+    prompt.enter("FETCH jobs BLOCK 600ms");
     prompt.expect("(nil)");
 
     prompt.enter("MULTI");

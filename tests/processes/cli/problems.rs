@@ -87,7 +87,7 @@ fn a_worker_that_lets_its_lease_end_and_fetches_nothing_is_named_with_the_job() 
     assert_eq!(worker.ask("QSERVE mail frozen 4"), "+OK");
     client.ask("PUB mail x");
     let id = client.ask("PUB render x");
-    worker.ask_all("FETCH render LEASE 100");
+    worker.ask_all("FETCH render LEASE 100ms");
     let problems = poll("both late topics", || {
         client.ask("GETV never AFTER 0 WAIT 1000");
         let problems = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"].take();

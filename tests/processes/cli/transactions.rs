@@ -24,7 +24,7 @@ fn a_transaction_takes_effect_as_a_whole_or_not_at_all() {
         ("MULTI\nINCR apples\nNOSUCH\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\nGET\nINCR apples\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\nSET k 'open\nEXEC\n", 2, "EXECABORT"),
-        ("MULTI\nLOCK a WAIT 5\nINCR apples\nEXEC\n", 1, "not allowed between MULTI and EXEC"),
+        ("MULTI\nLOCK a WAIT 5ms\nINCR apples\nEXEC\n", 1, "not allowed between MULTI and EXEC"),
         ("MULTI\nRESET\nINCR apples\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\nMULTI\nEXEC\n", 1, "nested"),
         ("MULTI # begin\nINCR apples\nEXEC\n", 1, "failed to start"),

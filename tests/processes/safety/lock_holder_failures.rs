@@ -95,7 +95,7 @@ fn the_locks_of_a_killed_client_go_to_waiters_on_other_nodes() {
     let leased = token(&holder.ask("LOCK leased OWNER job TTL 600000"));
     let mut next_leased = wait_for_lock(&cluster, 3, "leased", 1);
     let start = millis();
-    assert_eq!(holder.ask(&format!("RENEW leased TOKEN {leased} TTL {LEASE_MS}")), LEASE_MS.to_string());
+    assert_eq!(holder.ask(&format!("RENEW leased TOKEN {leased} TTL {LEASE_MS}ms")), LEASE_MS.to_string());
     holder.signal(Signal::KILL);
     granted(&mut next, "own", own, millis(), 0);
     granted(&mut next_leased, "leased", leased, start, LEASE_MS);
@@ -110,7 +110,7 @@ fn a_paused_client_cannot_overwrite_data_of_the_next_owner() {
     assert_eq!(holder.ask(&format!("SET data-of-db old FENCE db {former}")), "OK");
     let mut next = wait_for_lock(&cluster, 2, "db", 1);
     let start = millis();
-    assert_eq!(holder.ask(&format!("RENEW db TOKEN {former} TTL {LEASE_MS}")), LEASE_MS.to_string());
+    assert_eq!(holder.ask(&format!("RENEW db TOKEN {former} TTL {LEASE_MS}ms")), LEASE_MS.to_string());
     holder.signal(Signal::STOP);
     let new = granted(&mut next, "db", former, start, LEASE_MS);
     holder.send(&format!("SET data-of-db late FENCE db {former}"));
@@ -184,7 +184,7 @@ fn a_lease_ends_although_the_leader_is_killed_or_paused() {
         let mut next = wait_for_lock(&cluster, near, &lock, 1);
         let mut last = wait_for_lock(&cluster, far, &lock, 2);
         let start = millis();
-        let renewed = holder.ask(&format!("RENEW {lock} TOKEN {former} TTL {LEASE_MS}"));
+        let renewed = holder.ask(&format!("RENEW {lock} TOKEN {former} TTL {LEASE_MS}ms"));
         assert_eq!(renewed, LEASE_MS.to_string());
         cluster.signal(leader, signal);
         let new = granted(&mut next, &lock, former, start, LEASE_MS);

@@ -39,6 +39,19 @@ const RECORDING: &str = "interface.txt";
 /// The recorded probes of names that the manual has not shown, and that are gone.
 const REMOVED_PROBES: &[&str] = &["WRITEBACK", "PARTITIONS", "--explain 1 --group"];
 
+/// The parts of recorded probes that a person must now type in another way. The changelog has the
+/// step.
+const RETYPED_PARTS: &[(&str, &str)] = &[
+    ("WAIT 1 ", "WAIT 1ms "),
+    ("--wait 1 ", "--wait 1ms "),
+    ("BLOCK 1 ", "BLOCK 1ms "),
+    ("FILL 1 ", "FILL 1ms "),
+    ("DELAY 5 ", "DELAY 5ms "),
+    ("RATE 9 9 ", "RATE 9 9ms "),
+    ("BACKOFF 1 2 ", "BACKOFF 1ms 2ms "),
+    (" AT 1 ", " AT 1000000000000 "),
+];
+
 /// The recorded facts that are gone on purpose: a part of the probe, and parts of its facts.
 const REMOVED_FACTS: &[(&str, &[&str])] = &[
     // The changelog has the steps for these changed defaults.
@@ -77,6 +90,10 @@ fn missing_facts(release: &str) -> Vec<(String, String)> {
     let mut then = transcript::read(&recorded(release, RECORDING));
     for scenario in &mut then {
         scenario.probes.retain(|probe| !REMOVED_PROBES.iter().any(|name| probe.line.contains(name)));
+        for probe in &mut scenario.probes {
+            let retype = |line: String, (old, new): &(&str, &str)| line.replace(old, new);
+            probe.line = RETYPED_PARTS.iter().fold(format!("{} ", probe.line), retype).trim_end().to_owned();
+        }
     }
     assert!(then.len() > 20, "the recording of {release} is incomplete");
     let now = observe(&then, &present_programs());

@@ -68,10 +68,10 @@ fn replicas_have_equal_digests_at_equal_indexes() {
         for command in [
             format!("SET key-{} #-{n} PX {}", n % 40, 1 + n * 20),
             format!("INCR number-{}", n % 7),
-            format!("LOCK lock-{} OWNER o# TTL 500", n % 5),
+            format!("LOCK lock-{} OWNER o# TTL 500ms", n % 5),
             format!("UNLOCK lock-{} OWNER o#", (n + 3) % 5),
             format!("PUB topic-{} body-{n}", n % 4),
-            format!("FETCH topic-{} LEASE 200", n % 4),
+            format!("FETCH topic-{} LEASE 200ms", n % 4),
             format!("DEL key-{}", n % 11),
         ] {
             for (node, client) in ["1", "2", "3"].into_iter().zip(clients) {

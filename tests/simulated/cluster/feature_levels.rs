@@ -94,7 +94,7 @@ fn messages(cluster: &mut ThreadCluster, client: Client, topic: &str) -> u64 {
 fn make_dead_letters(cluster: &mut ThreadCluster, client: Client) {
     assert_eq!(cluster.ask_inline(client, "QSET t MAXDELIVER 1"), "+OK");
     let publishes: String = (0..1000).map(|n| format!("PUB t m{n}\n")).collect();
-    cluster.ask_inline(client, &format!("{publishes}FETCH t COUNT 1000 LEASE 1 DETACHED"));
+    cluster.ask_inline(client, &format!("{publishes}FETCH t COUNT 1000 LEASE 1ms DETACHED"));
     cluster.poll("the dead letters", |cluster| (messages(cluster, client, "t.dlq") == 1000).then_some(()));
 }
 

@@ -57,6 +57,7 @@ transcripts! {
     strict
     tenants
     tracking
+    typed_lines
     waiting_reads
     workers
 }

@@ -47,7 +47,7 @@ fn bystander(mut client: Client, is_over: &AtomicBool) -> (u64, u64) {
         (reply, millis() - start_ms)
     };
     while !is_over.load(Ordering::Relaxed) {
-        let (id, publish_ms) = ask(&format!("PUB bystander m DELAY {TIMER_MS}"));
+        let (id, publish_ms) = ask(&format!("PUB bystander m DELAY {TIMER_MS}ms"));
         timer_ms = timer_ms.max((publish_ms + ask("FETCH bystander BLOCK 20000").1).saturating_sub(TIMER_MS));
         for line in ["LOCK bystander", &format!("ACK bystander {id}"), "UNLOCK bystander"] {
             command_ms = command_ms.max(ask(line).1);

@@ -51,7 +51,7 @@ pub(crate) fn measure(flags: &Flags) {
     let has_names = flags.only != Some(Kept::Events);
     let has_events = flags.only != Some(Kept::Names);
     let mut node = Node::start(flags.programs.as_deref());
-    node.ask(&format!("QSET jobs DEDUP {}", if has_names { WEEK_MS } else { 1 }));
+    node.ask(&format!("QSET jobs DEDUP {}ms", if has_names { WEEK_MS } else { 1 }));
     if has_events {
         node.ask(&format!("QSET jobs HISTORY {jobs} {WEEK_MS}"));
     }

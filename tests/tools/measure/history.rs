@@ -91,7 +91,7 @@ fn labels(n: usize) -> String {
 
 fn long_history(events: usize) {
     // With so short a window, the names of ended jobs need no memory.
-    let mut node = Node::start(&format!("{KEEP_ALL} DEDUP 1"));
+    let mut node = Node::start(&format!("{KEEP_ALL} DEDUP 1ms"));
     let empty_bytes = node.memory_bytes();
     // The first events fill the buffers of the node, which do not grow with the history.
     let first = events / 4;

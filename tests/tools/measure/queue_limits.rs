@@ -92,7 +92,7 @@ fn topics() {
     restart(&mut cluster, "topics", TOPICS_MAX);
     let mut client = cluster.client(1);
     assert!(client.ask("PUB more m").starts_with("-QFULL this shard has 1048576 topics"));
-    assert_eq!([client.ask("FETCH empty BLOCK 1"), client.ask("SUB empty")], ["(nil)", "+OK"]);
+    assert_eq!([client.ask("FETCH empty BLOCK 1ms"), client.ask("SUB empty")], ["(nil)", "+OK"]);
     let id = client.ask("PUB customer:1 bad PRIORITY 9");
     assert_eq!(client.ask("FETCH customer:1"), format!("1) {id} 1 bad"));
     assert_eq!(client.ask(&format!("NACK customer:1 {id} DEAD")), "1");

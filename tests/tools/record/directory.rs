@@ -136,7 +136,7 @@ fn fill_crashes(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> 
     ask(format!("NACK {t} {dead}@1 DEAD"));
     ask(format!("PUB {t} suspect"));
     for _ in 0..2 {
-        ask(format!("FETCH {t} LEASE 1 DETACHED"));
+        ask(format!("FETCH {t} LEASE 1ms DETACHED"));
         poll("the end of the lease", || ask(format!("QINFO {t}")).contains("ready: 1\n").then_some(()));
     }
     vec![format!("QINFO {t}"), format!("QINFO {t}.dlq"), format!("PEEK {t}"), format!("PEEK {t}.dlq")]

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use core::num::NonZeroU64;
 use quorate_protocol::cache::Grant;
 use quorate_protocol::database::{name_of, split};
-use quorate_protocol::id::{ConnId, Term};
+use quorate_protocol::id::{ConnId, NodeId, Term};
 use quorate_protocol::op::{HashRead, Op};
 use quorate_protocol::peer::{GrantedBatch, Response};
 use quorate_protocol::reply::Reply;
@@ -21,6 +21,7 @@ use quorate_protocol::reply::Reply;
 use super::context::Context;
 use super::request::{ConnKey, Read};
 use crate::cache::directory::{Directory, WriteId};
+use crate::cache::mesi_states::State;
 use crate::capacity::admission::commands::may_cache_keys;
 use crate::capacity::usage::MemoryLimit;
 use crate::clock_rates::shortened;
@@ -244,10 +245,13 @@ impl Invalidations {
         (left_us > 0).then_some((version, Some(left_us)))
     }
 
-    /// Returns the reply to CACHEINFO: which nodes cache a key.
-    pub(super) fn cache_info(&self, cx: &Context<'_>, key: &Bytes) -> Reply {
+    /// Returns the reply to CACHEINFO: which nodes cache a key. The client is connected to `asker`.
+    pub(super) fn cache_info(&self, cx: &Context<'_>, key: &Bytes, asker: NodeId) -> Reply {
         let version = cx.applied.state.keys.version_and_deadline(key, cx.applied.time_ms).0;
-        let holders = self.directory.holders(cx.now, key).into_iter().map(|(node, state)| {
+        let holders = self.directory.holders(cx.now, key);
+        let local_state =
+            holders.iter().find(|(node, _)| *node == asker).map_or(State::Invalid, |copy| copy.1);
+        let holders = holders.into_iter().map(|(node, state)| {
             Reply::Map(vec![
                 (Reply::text("node"), Reply::int(node.0)),
                 (Reply::text("state"), Reply::text(state.letter())),
@@ -258,6 +262,7 @@ impl Invalidations {
             (Reply::text("shard"), Reply::int(u64::from(cx.config.shard.0))),
             (Reply::text("home"), Reply::int(cx.me().0)),
             (Reply::text("version"), Reply::int(version)),
+            (Reply::text("local_state"), Reply::text(local_state.letter())),
             (Reply::text("holders"), Reply::Array(holders.collect())),
         ])
     }

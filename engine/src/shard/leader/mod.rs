@@ -487,7 +487,9 @@ impl Leader {
                     Reply::OK
                 }
                 Work::SeeIndex => Reply::int(applied.index),
-                Work::Op(Op::CacheInfo(key)) => self.invalidations.cache_info(cx, key),
+                Work::Op(Op::CacheInfo(key)) => {
+                    self.invalidations.cache_info(cx, key, read.requester.conn.node)
+                }
                 // These commands read all keys, and some may have expired since the last applied
                 // entry. They use the time of that entry. So a key that is missing in one reply
                 // cannot appear again in a later one.

@@ -36,7 +36,7 @@ fn a_backup_has_no_data_that_is_gone() {
     let job = ask("PUB flow m".into());
     ask(format!("FETCH flow\nQSTEP flow {job}@1 first GONE-step\nQREMOVE flow {job}\nPURGE purged"));
     ask("SET a GONE-deleted\nDEL a\nHSET h f GONE-field g kept\nHDEL h f".into());
-    ask("SET b GONE-expired PX 300\nPUB mortal GONE-ttl TTL 300".into());
+    ask("SET b GONE-expired PX 300\nPUB mortal GONE-ttl TTL 300ms".into());
     let end_ms = millis() + 300;
     poll("the end of the TTLs", || (millis() > end_ms).then_some(()));
     assert_eq!(save(&old, 1, &saved).code, Some(0));
