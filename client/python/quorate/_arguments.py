@@ -99,8 +99,9 @@ def seconds(what: str, duration: Duration) -> float:
 
 
 def _is_timestamp(number: float) -> bool:
-    """True for a time in the next year, in seconds or milliseconds. Ten years or 2**31 are none."""
-    return any(-_DAY < number / unit - time.time() < 366 * _DAY for unit in (1, 1000))
+    """True for a time in the next year, in seconds or milliseconds. Whole days are a lifetime."""
+    is_near = any(-_DAY < number / unit - time.time() < 366 * _DAY for unit in (1, 1000))
+    return is_near and number % _DAY != 0
 
 
 def time_left(duration: Duration) -> Duration:
@@ -126,6 +127,12 @@ def millis(what: str, duration: Duration) -> bytes:
 
 def option(name: bytes, value: Value | None) -> list[bytes]:
     return [] if value is None else [name, word(value)]
+
+
+def tenant_option(tenant: Value | Omitted) -> list[bytes]:
+    if tenant is None:
+        raise TypeError("tenant is None; to act on all tenants, omit it")
+    return [] if tenant is OMITTED else option(b"TENANT", tenant)
 
 
 def time_option(name: bytes, what: str, duration: Duration | None) -> list[bytes]:

@@ -31,6 +31,7 @@ from ._arguments import (
     rate_option,
     seconds,
     set_words,
+    tenant_option,
     time_option,
     word,
 )
@@ -578,16 +579,16 @@ class AsyncClient:
         return await self._change_jobs(b"QRETRY", topic, ids, *job_flags(children=children))
 
     async def pause_topic(
-        self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
+        self, topic: Name, *, group: Name | None = None, tenant: Value | Omitted = OMITTED
     ) -> None:
         """Stops the deliveries to one group or all, or those of one tenant."""
-        await self.call("QPAUSE", topic, *option(b"GROUP", group), *option(b"TENANT", tenant))
+        await self.call("QPAUSE", topic, *option(b"GROUP", group), *tenant_option(tenant))
 
     async def resume_topic(
-        self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
+        self, topic: Name, *, group: Name | None = None, tenant: Value | Omitted = OMITTED
     ) -> None:
         """Ends the pause of one group or all, or that of one tenant."""
-        await self.call("QRESUME", topic, *option(b"GROUP", group), *option(b"TENANT", tenant))
+        await self.call("QRESUME", topic, *option(b"GROUP", group), *tenant_option(tenant))
 
     async def publish_many(self, topic: Name, bodies: Iterable[Value]) -> list[int]:
         """Publishes messages in order, all or none, and returns their ids.

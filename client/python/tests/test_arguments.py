@@ -19,6 +19,8 @@ class ArgumentsTest(NodeTest):
             (lambda: q.lock(name, slots=0), "slots"),
             (lambda: q.campaign(name, None), "NoneType"),
             (lambda: q.join(name, None), "NoneType"),
+            (lambda: q.pause_topic(name, tenant=None), "all tenants"),
+            (lambda: q.resume_topic(name, tenant=None), "all tenants"),
             (lambda: q.set_many(None), "mapping"),
             (lambda: q.get_or_compute(name, self.fail, ttl=0), "ttl"),
             (lambda: q.get_many(bytearray(b"ab")), "single"),
@@ -36,7 +38,8 @@ class ArgumentsTest(NodeTest):
                 self.q.publish(self.name, "", at=timestamp)
 
     def test_a_very_long_time_is_still_allowed(self) -> None:
-        for ttl in 10 * 365 * 86_400, 100 * 365 * 86_400, timedelta(seconds=time.time()):
+        whole_days = (time.time() // 86_400 + 7) * 86_400
+        for ttl in 10**9, 100 * 365 * 86_400, whole_days, timedelta(seconds=time.time()):
             self.assertTrue(self.q.set(self.name, 1, ttl=ttl))
         self.q.publish(self.name, "due", at=datetime.now(UTC) - timedelta(days=365))
         self.assertEqual(self.q.fetch(self.name, wait=PATIENCE)[0].body, b"due")
