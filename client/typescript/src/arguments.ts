@@ -6,6 +6,12 @@ import { types } from "node:util";
 import { UsageError } from "./errors.js";
 import type { CallOptions, Fence, JobId, TopicOptions, Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
+import { wellFormed } from "./text.js";
+
+const DAY_MS = 86_400_000;
+// As milliseconds since 1970, this is in 1973. As seconds, it is in the year 5138.
+export const TIMESTAMP_MIN_MS = 1e11;
+const RECENT_SECONDS_MIN = 1e9;
 
 // Importing the class would make a cycle.
 function isTask(value: unknown): boolean {
@@ -19,14 +25,22 @@ function kindOf(value: unknown): string {
 }
 
 export function word(value: Value): Word {
-  if (typeof value === "string") return value;
+  if (typeof value === "string") return wellFormed("a text", value);
+  if (Number.isNaN(value)) throw new UsageError("NaN is no name and no value; is a number missing?");
   if (typeof value === "number" || typeof value === "bigint") return String(value);
   // A copy, because the caller may change the bytes before the last attempt is sent.
   if (ArrayBuffer.isView(value)) {
     return Buffer.from(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
   }
-  const advice = isTask(value) ? "" : "; serialize it first";
+  const advice = isTask(value) || value === undefined || value === null ? "" : "; serialize it first";
   throw new TypeError(`expected a string, bytes or a number, not ${kindOf(value)}${advice}`);
+}
+
+/** Refuses a name that looks like a pattern, because it would silently match nothing. */
+export function literal(name: Value, advice: string): Word {
+  const checked = word(name);
+  if (!checked.toString().endsWith("*")) return checked;
+  throw new UsageError(`${JSON.stringify(checked.toString())} ends in *, but ${advice}`);
 }
 
 export function checkIterable(what: string, values: Iterable<unknown>): void {
@@ -41,6 +55,11 @@ export function wordsOf(what: string, values: Iterable<Value>): Word[] {
 }
 
 export function text(what: string, value: string): string {
+  return wellFormed(what, anyText(what, value));
+}
+
+/** For a text whose characters are checked or replaced later. */
+export function anyText(what: string, value: string): string {
   if (typeof value !== "string") throw new TypeError(`${what} must be a string, not ${kindOf(value)}`);
   return value;
 }
@@ -88,7 +107,27 @@ export function idWords(ids: JobId | Iterable<JobId>): string[] {
 export function duration(what: string, value: number): number {
   if (typeof value !== "number") throw new TypeError(`${what} must be milliseconds, not ${kindOf(value)}`);
   if (!(value >= 0)) throw new UsageError(`${what} must be 0 ms or more, not ${value}`);
+  // A whole number of days is a lifetime, such as 60 years.
+  if (value > TIMESTAMP_MIN_MS && Math.abs(value - Date.now()) < 400 * DAY_MS && value % DAY_MS !== 0) {
+    throw new UsageError(
+      `${what} is a duration in milliseconds, but ${value} is a date; subtract Date.now()`,
+    );
+  }
   return value;
+}
+
+/** Returns the milliseconds since 1970. A `Date` near 0 is a usual way to say "long ago". */
+export function timestamp(what: string, value: Date | number): number {
+  const time = types.isDate(value) ? value.getTime() : value;
+  if (typeof time !== "number" || !(time >= 0 && time <= Number.MAX_SAFE_INTEGER))
+    throw new UsageError(`${what} must be a valid Date, or milliseconds since 1970`);
+  if (time < TIMESTAMP_MIN_MS && time >= (types.isDate(value) ? RECENT_SECONDS_MIN : 0)) {
+    throw new UsageError(
+      `${what} counts milliseconds since 1970, so ${time} is ${new Date(time).toISOString()}; ` +
+        "multiply seconds by 1000, or use delay for a duration",
+    );
+  }
+  return Math.ceil(time);
 }
 
 /** Checks a finite time. It rounds up, so that a short one does not become 0. */
@@ -161,6 +200,12 @@ export function checkPlainOptions(options: object): void {
   if (options instanceof AbortSignal) throw new TypeError("pass the signal as an option: { signal }");
   if (types.isMap(options) || types.isSet(options) || types.isDate(options))
     throw new TypeError(`options must be a plain object, not a ${options.constructor.name}`);
+}
+
+/** For an option that narrows a write. If its value went missing, the write would reach too far. */
+export function checkDefined<T extends object>(options: T, name: keyof T & string, otherwise: string): void {
+  if (name in options && options[name] === undefined)
+    throw new TypeError(`${name} is undefined; ${otherwise}, leave the option out`);
 }
 
 /** Returns a function that refuses all other options, and a wrong `signal` or `timeout`. */

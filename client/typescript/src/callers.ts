@@ -9,7 +9,25 @@ export interface ClientLock {
   readonly isReleased: boolean;
 }
 
+/** A lock that is held. */
+export interface Hold {
+  /** The user and the cluster. Another user may lack the right to name this lock. */
+  readonly account: string;
+  readonly name: string;
+  readonly owner: string;
+  readonly token: number;
+}
+
+/** Code that keeps its locks until it ends: the work of `withLock`, a handler or a step. */
+export interface Block {
+  /** The async function that awaits this code, and no other. */
+  readonly waiter: () => Promise<unknown>;
+  readonly holds: readonly Hold[];
+}
+
 export interface Caller {
+  /** Returns the code to which the job's locks belong now, if it has taken any. */
+  block(): Block | undefined;
   noteLock(lock: ClientLock): void;
   /** Throws if the PUB has this job's name. */
   checkOwnName(command: Word[], cluster: string): void;

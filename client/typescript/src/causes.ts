@@ -17,4 +17,5 @@ export type Cause =
   | "needs_level"
   | "no_leader"
   | "node_session_ended"
-  | "bad_syntax";
+  | "bad_syntax"
+  | "fill_failed";

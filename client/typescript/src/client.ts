@@ -1,36 +1,54 @@
 // The calls of a client.
 
-import { HANDLER_OPTIONS, settingsOf, TOPIC_OPTIONS } from "./app/settings.js";
+import { settingsOf } from "./app/settings.js";
 import { Worker } from "./app/worker.js";
 import {
-  addHistory,
-  addLifetime,
-  addLimit,
   addOption,
-  addRate,
-  addTime,
-  CALL,
   checkCall,
+  checkDefined,
   checkFunction,
+  checkIterable,
   count,
   duration,
   fenceWords,
   flag,
   idWords,
+  literal,
   millis,
-  optionsCheck,
   positiveMillis,
   text,
   word,
   wordsOf,
 } from "./arguments.js";
 import { currentCaller } from "./callers.js";
+import {
+  checkCampaign,
+  checkClient,
+  checkCompute,
+  checkConnect,
+  checkFetch,
+  checkGroup,
+  checkHistory,
+  checkJobs,
+  checkJoin,
+  checkLock,
+  checkNack,
+  checkPause,
+  checkPublish,
+  checkRateLimit,
+  checkRead,
+  checkSet,
+  checkSubmit,
+  checkTenant,
+  checkTopic,
+  checkWorker,
+} from "./client-options.js";
 import type { Core } from "./core.js";
 import { itemsOf, type Sender } from "./cursor.js";
-import { ConflictError, hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
-import { type Computed, Fills } from "./fills.js";
+import { hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
+import { Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
-import { isMarkerUnusable, MARKER_TTL_MS, markerOf } from "./invalidation.js";
+import { invalidation } from "./invalidation.js";
 import { SocketHost } from "./io/sockets.js";
 import { now, unlessAborted } from "./io/time.js";
 import { Transport, warnOnConsole } from "./io/transport.js";
@@ -50,7 +68,6 @@ import {
   extendWords,
   mayBeDuplicate,
   type Message,
-  MESSAGE_OPTIONS,
   nackWords,
   namesInPub,
   nameWord,
@@ -93,6 +110,7 @@ import type {
   NackOptions,
   PauseOptions,
   PublishOptions,
+  RateLimitOptions,
   ReadOptions,
   RemoveOptions,
   RetryOptions,
@@ -104,29 +122,28 @@ import type {
   Value,
   WorkerOptions,
 } from "./options.js";
+import { runAsBlock } from "./outer-locks.js";
+import { PrefixState, prefixValues, type PrefixView } from "./prefixes.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
 import { checkLoginWithoutTls, DATABASES, parseUrl, type Url } from "./protocol/url.js";
+import { rateLimitResult, type RateLimitResult, rateLimitWords } from "./rate-limits.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
 import { TaskClient } from "./tasks/client.js";
 import { TopicSetups } from "./tasks/setup.js";
 import type { Task } from "./tasks/task.js";
 import { tenantInfo, type TenantInfo, tenantWords } from "./tenants.js";
-import {
-  entryWords,
-  execReplies,
-  keyWords,
-  type Rewrite,
-  SET_OPTIONS,
-  setWords,
-  Transaction,
-} from "./transaction.js";
+import { topicWords } from "./topic-settings.js";
+import { entryWords, execReplies, keyWords, type Rewrite, setWords, Transaction } from "./transaction.js";
 import { Values } from "./values.js";
 import type { Handler, Settings } from "./worker/context.js";
 
 type Parser<T> = (item: RawReply) => T;
+
+const ONE_KEY = "this call follows one key; for all keys with a prefix, call followPrefix without the *";
+const NO_PATTERN = "a prefix is no pattern; leave the * out, or call scan";
 
 // This member is declared here, so that imports run one way.
 declare module "./tasks/job.js" {
@@ -135,61 +152,6 @@ declare module "./tasks/job.js" {
     client: Client;
   }
 }
-
-const CLIENT = ["ca", "caFile", "database", "strict", "exactValues", "timeout", "onWarning"] as const;
-const checkClient = optionsCheck<ClientOptions>(...CLIENT);
-const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
-const checkRead = optionsCheck<ReadOptions>("binary", ...CALL);
-const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS, "fence", ...CALL);
-const checkCompute = optionsCheck<ComputeOptions>("ttl", "wait", "binary", ...CALL);
-const checkLock = optionsCheck<LockOptions>("wait", "ttl", "shared", "slots", "owner", ...CALL);
-const checkCampaign = optionsCheck<CampaignOptions>("wait", "ttl", ...CALL);
-const checkJoin = optionsCheck<JoinOptions>("ttl", ...CALL);
-const checkPublish = optionsCheck<PublishOptions>(...MESSAGE_OPTIONS, "fence", ...CALL);
-const checkSubmit = optionsCheck<SubmitOptions>(...MESSAGE_OPTIONS, "resultTtl", "fence", ...CALL);
-const checkJobs = optionsCheck<JobsOptions>(
-  "state",
-  "group",
-  "tenant",
-  "key",
-  "contains",
-  "maxBody",
-  ...CALL,
-);
-const checkHistory = optionsCheck<HistoryOptions>(
-  "job",
-  "name",
-  "tenant",
-  "key",
-  "outcome",
-  "since",
-  "until",
-  "contains",
-  "maxBody",
-  ...CALL,
-);
-const checkGroup = optionsCheck<GroupOptions>("group", ...CALL);
-const checkPause = optionsCheck<PauseOptions>("group", "tenant", ...CALL);
-const checkTenant = optionsCheck<TenantOptions>("rate", "maxLeased", "maxLength", "reset", ...CALL);
-const checkTopic = optionsCheck<TopicOptions>(
-  "maxFailures",
-  "backoff",
-  "deadLetters",
-  "maxLength",
-  "keyLimit",
-  "dedup",
-  "history",
-  "lease",
-  "rate",
-  "maxLeased",
-  "onExpiry",
-  "maxCrashes",
-  "deadTtl",
-  ...CALL,
-);
-const checkFetch = optionsCheck<FetchOptions>("count", "wait", "group", "lease", "detached", ...CALL);
-const checkWorker = optionsCheck<WorkerOptions>(...HANDLER_OPTIONS, ...TOPIC_OPTIONS, "grace");
-const checkNack = optionsCheck<NackOptions>("delay", "keep", "dead", "reason", ...CALL);
 
 /**
  * Creates a client, connects and logs in. It throws if no node accepts the client.
@@ -243,7 +205,7 @@ export class Client {
     if (ca !== undefined && options.caFile !== undefined) throw new UsageError("give ca or caFile, not both");
     const caFile = ca === undefined ? options.caFile || process.env.QUORATE_CA_FILE || undefined : undefined;
     if (!parsed.isTls && ca === undefined && caFile === undefined) checkLoginWithoutTls(parsed);
-    const host = new SocketHost(parsed.isTls, ca === undefined ? ca : word(ca).toString(), caFile);
+    const host = new SocketHost(parsed.isTls, ca === undefined ? ca : Buffer.from(word(ca)), caFile);
     const transport = new Transport({ ...parsed, database }, host, timeout, onWarning);
     this.#transport = transport;
     const keeper = new LeaseKeeper(transport);
@@ -334,7 +296,7 @@ export class Client {
     options: ReadOptions<Binary> = {},
   ): Promise<Data<Binary> | null> {
     checkRead(options);
-    return dataOrNull(await this.#read(["GET", word(key)], options), options.binary);
+    return dataOrNull(await this.#read(["GET", word(key)], options), options.binary, key);
   }
 
   /** Returns the values of keys, in their order. The read is atomic within each shard. */
@@ -346,7 +308,7 @@ export class Client {
     const names = wordsOf("keys", keys);
     if (names.length === 0) return [];
     const values = (await this.#read(["MGET", ...names], options)) as RawReply[];
-    return values.map((value) => dataOrNull(value, options.binary));
+    return values.map((value, index) => dataOrNull(value, options.binary, names[index]));
   }
 
   /** Returns the value and the version of a key, for `ifVersion` and `Transaction.watch`. */
@@ -360,9 +322,11 @@ export class Client {
 
   /**
    * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others
-   * wait for that. The first result is stored. If `compute` throws, the next caller computes at once. A
-   * computation during which `invalidate` was called stores nothing. Nor does one that finds the
-   * cluster full. Both still return their value.
+   * wait for that. The first result is stored. If `compute` throws, the next caller computes at once.
+   * After two failures in a row, all who wait get a `RefusedError` with the cause `"fill_failed"`.
+   *
+   * A computation stores nothing if the key is written or deleted meanwhile, if the leader changes, or
+   * if the cluster is full. It still returns its value.
    */
   async getOrCompute<Binary extends boolean = false>(
     key: Key,
@@ -371,36 +335,16 @@ export class Client {
   ): Promise<Data<Binary>> {
     checkFunction("compute", compute);
     checkCompute(options);
-    const name = word(key);
-    const expiry: Word[] = [];
-    addTime(expiry, "PX", "ttl", options.ttl);
-    const wait = millis("wait", options.wait ?? 10_000) || 1;
-    const store = async (): Promise<Computed> => {
-      const marker = markerOf(name);
-      const version = await this.#versionOfMarker(marker, options);
-      const computed = word(await compute());
-      try {
-        const words = [name, computed, "NX", "GET", ...expiry];
-        const earlier = await this.#setUnlessChanged(marker, version, words, options);
-        return { value: Buffer.isBuffer(earlier) ? earlier : Buffer.from(computed), isStored: true };
-      } catch (error) {
-        if (!(error instanceof ConflictError) && !lacksRoom(error)) throw error;
-        return { value: Buffer.from(computed), isStored: false };
-      }
-    };
-    return data(await this.#fills.get(name, store, wait, options), options.binary);
+    return data(await this.#fills.get(word(key), compute, options), options.binary, key);
   }
 
   /**
-   * Deletes a key, so that no running `getOrCompute` can store an old value in it. Call it after the
-   * source of the value has changed. It leaves a small key for a day.
+   * Like `delete`, but it also stops the running computations of clients of release 0.8.0. It leaves a
+   * small key for a day.
    */
   async invalidate(key: Key, options: CallOptions = {}): Promise<void> {
     checkCall(options);
-    const transaction = new Transaction()
-      .delete(word(key))
-      .set(markerOf(word(key)), "", { ttl: MARKER_TTL_MS });
-    await this.#commit(transaction, false, options);
+    await this.#commit(invalidation(word(key)), false, options);
   }
 
   /** Writes a key. Returns false if `ifAbsent`, `ifVersion` or `ifValue` does not hold. */
@@ -476,7 +420,43 @@ export class Client {
     options: ReadOptions<Binary> = {},
   ): AsyncGenerator<Versioned<Binary>, void, undefined> {
     checkRead(options);
-    return changes(this.#transport, ["GETV", word(key)], (reply) => keyState(reply, options.binary), options);
+    const read: [string, Word] = ["GETV", literal(key, ONE_KEY)];
+    return changes(this.#transport, read, (reply) => keyState(reply, options.binary), options);
+  }
+
+  /**
+   * Returns the keys that begin with `prefix`, with their values, sorted by name. The read is atomic
+   * within each shard. It omits hashes, and throws `TooLargeError` beyond 65,536 keys or 16 MiB.
+   */
+  async getPrefix<Binary extends boolean = false>(
+    prefix: Key,
+    options: ReadOptions<Binary> = {},
+  ): Promise<PrefixView<Binary>["values"]> {
+    checkRead(options);
+    return prefixValues(
+      await this.#read(["GETPREFIX", literal(prefix, NO_PATTERN)], options),
+      options.binary,
+    );
+  }
+
+  /** Yields the keys of `getPrefix` now and after each change, in the way of `follow`. */
+  followPrefix<Binary extends boolean = false>(
+    prefix: Key,
+    options: ReadOptions<Binary> = {},
+  ): AsyncGenerator<PrefixView<Binary>, void, undefined> {
+    checkRead(options);
+    const read: [string, Word] = ["GETPREFIX", literal(prefix, NO_PATTERN)];
+    const state = new PrefixState(options.binary);
+    return changes(this.#transport, read, (reply) => state.apply(reply), options);
+  }
+
+  /**
+   * Counts a call against a limit of so many calls `per` period, which all clients share through `key`.
+   * A refusal is no error, so check `allowed`.
+   */
+  async rateLimit(key: Key, limit: number, options: RateLimitOptions): Promise<RateLimitResult> {
+    checkRateLimit(options ?? {});
+    return rateLimitResult(await this.#write(rateLimitWords(key, limit, options ?? {}), options));
   }
 
   // Hashes
@@ -551,7 +531,7 @@ export class Client {
     options: ReadOptions<Binary> = {},
   ): AsyncGenerator<VersionedHash<Binary>, void, undefined> {
     checkRead(options);
-    const read: [string, Word] = ["HGETV", word(key)];
+    const read: [string, Word] = ["HGETV", literal(key, ONE_KEY)];
     return changes(this.#transport, read, (reply) => hashState(reply, options.binary), options);
   }
 
@@ -576,6 +556,9 @@ export class Client {
   /**
    * Runs `work` while it holds a lock, and returns the result. It throws the error of `work`, or
    * else `LockLostError` if the lock was lost meanwhile.
+   *
+   * A further lock that `work` awaits throws `DeadlockError` if its wait would close a cycle, also in
+   * a `Promise.race` with a timer. Work that `work` only starts waits for its locks as any caller does.
    */
   async withLock<T>(
     name: string,
@@ -583,10 +566,12 @@ export class Client {
     options: LockOptions = {},
   ): Promise<T> {
     checkFunction("the second argument", work);
-    const lock = await this.lock(name, options);
+    checkLock(options);
+    const lease = await this.#core.locks.acquireOrThrow(claimOf("plain", name, options, 30_000, 30_000));
+    const lock = new Lock(this.#core.locks, lease);
     let result: T;
     try {
-      result = await work(lock);
+      result = await runAsBlock(lease, () => work(lock));
     } catch (error) {
       await lock.release({ timeout: options.timeout }).catch(() => undefined);
       throw error;
@@ -632,7 +617,7 @@ export class Client {
     );
   }
 
-  /** Returns the members of a service, the oldest first, and at most 1,000. */
+  /** Returns the members of a service, the oldest first, and at most 1,000. An address is listed once. */
   async members(name: string, options: CallOptions = {}): Promise<Member[]> {
     checkCall(options);
     return membersState(await this.#read(["LOCKINFO", text("name", name)], options)).state;
@@ -799,8 +784,9 @@ export class Client {
    */
   async publishMany(topic: string, bodies: Iterable<Value>, options: CallOptions = {}): Promise<number[]> {
     checkCall(options);
+    checkIterable("bodies", bodies);
     const transaction = new Transaction();
-    for (const body of wordsOf("bodies", bodies)) transaction.publish(topic, body);
+    for (const body of bodies) transaction.publish(topic, body);
     // The cluster checks each PUB beforehand, so STRICT would change nothing.
     return (await this.#commit(transaction, false, options)) as number[];
   }
@@ -808,29 +794,8 @@ export class Client {
   /** Changes settings of a topic, for all clients. A topic works without this call. */
   async configureTopic(topic: string, options: TopicOptions): Promise<void> {
     checkTopic(options);
-    const words = ["QSET", text("topic", topic)];
-    addOption(words, "MAXDELIVER", options.maxFailures);
-    addOption(words, "DLQ", options.deadLetters);
-    addOption(words, "MAXLEN", options.maxLength);
-    addOption(words, "KEYLIMIT", options.keyLimit);
-    addTime(words, "DEDUP", "dedup", options.dedup);
-    addTime(words, "LEASE", "lease", options.lease);
-    if (options.backoff !== undefined) {
-      if (!Array.isArray(options.backoff)) throw new TypeError("backoff must be an array of milliseconds");
-      // The cluster takes 0 for "not set", and a worker would then choose its own delays.
-      const delays = options.backoff.map((delay: number) => String(millis("backoff", delay) || 1));
-      words.push("BACKOFF", ...(delays.length > 0 ? delays : ["0"]));
-    }
-    addHistory(words, options.history);
-    addRate(words, options.rate);
-    addLimit(words, "MAXLEASED", "maxLeased", options.maxLeased);
-    if (![undefined, "drop", "dead"].includes(options.onExpiry)) {
-      throw new UsageError('onExpiry must be "drop" or "dead"');
-    }
-    addOption(words, "ONEXPIRY", options.onExpiry);
-    addLimit(words, "MAXCRASHES", "maxCrashes", options.maxCrashes);
-    addLifetime(words, "DEADTTL", "deadTtl", options.deadTtl);
-    if (words.length > 2) await this.#send(requestFor(words), options);
+    const words = topicWords(topic, options);
+    if (words) await this.#send(requestFor(words), options);
   }
 
   /**
@@ -952,30 +917,6 @@ export class Client {
     await this.#transport.close();
   }
 
-  async #versionOfMarker(marker: Buffer, options: CallOptions): Promise<number | bigint> {
-    try {
-      return keyState(await this.#read(["GETV", marker], options), true).state.version;
-    } catch (error) {
-      if (!isMarkerUnusable(error)) throw error;
-      return 0;
-    }
-  }
-
-  async #setUnlessChanged(
-    marker: Buffer,
-    version: number | bigint,
-    words: Word[],
-    options: CallOptions,
-  ): Promise<RawReply> {
-    const transaction = new Transaction().watch(marker, version).call("SET", words);
-    const [reply] = await this.#commit(transaction, false, options).catch(async (error) => {
-      if (!isMarkerUnusable(error)) throw error;
-      return [await this.#write(["SET", ...words], options)];
-    });
-    if (reply instanceof Error) throw reply;
-    return reply!;
-  }
-
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
     if (transaction.isEmpty) return [];
     const { values, setups } = this.#core;
@@ -1055,6 +996,7 @@ export class Client {
 
   async #changePause(command: string, topic: string, options: PauseOptions): Promise<void> {
     checkPause(options);
+    checkDefined(options, "tenant", "to change the whole topic");
     const words = [command, text("topic", topic)];
     addOption(words, "GROUP", options.group);
     addOption(words, "TENANT", options.tenant);

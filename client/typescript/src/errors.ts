@@ -53,7 +53,7 @@ export class TooLargeError extends RefusedError {}
 /** The lock that guards this write is no longer held. Stop the work that it protected. */
 export class FencedError extends RefusedError {}
 
-/** Owners would wait for each other in a cycle. Release the owner's locks and begin again. */
+/** Holders would wait for each other in a cycle. Release the outer locks and begin again. */
 export class DeadlockError extends RefusedError {}
 
 /** A key that the transaction watches has changed. Read it again and build a new transaction. */

@@ -67,6 +67,7 @@ export type {
   NackOptions,
   PauseOptions,
   PublishOptions,
+  RateLimitOptions,
   ReadOptions,
   ReceiveOptions,
   RemoveOptions,
@@ -82,6 +83,8 @@ export type {
   WaitOptions,
   WorkerOptions,
 } from "./options.js";
+export type { PrefixView } from "./prefixes.js";
+export type { RateLimitResult } from "./rate-limits.js";
 export type { Reply } from "./replies.js";
 export type { Schedule } from "./schedules.js";
 export type { TaskClient, TaskWorkerOptions } from "./tasks/client.js";

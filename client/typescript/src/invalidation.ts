@@ -1,22 +1,18 @@
-// Keeps a running computation from storing an old value. Other libraries share this format.
+// The transaction of `invalidate`. Other libraries share this format.
 //
-// `invalidate` writes a *marker* beside the key. A computation stores its value only if the version of
-// the marker is still the one from its start. docs/coding/writing-a-library.md has the rules.
+// It writes a *marker* beside the key. A client of release 0.8.0 has no ticket for its computation, and
+// stores its value only if the marker has not changed. docs/coding/writing-a-library.md has the rules.
 
-import { hasCause, hasCode } from "./errors.js";
 import type { Word } from "./protocol/frames.js";
 import { tagOf } from "./protocol/routing.js";
+import { Transaction } from "./transaction.js";
 
-export const MARKER_TTL_MS = 24 * 3_600_000;
+const MARKER_TTL_MS = 24 * 3_600_000;
 
-/** Returns a name that has the shard of the key, and the prefix of its user. */
-export function markerOf(key: Word): Buffer {
+export function invalidation(key: Word): Transaction {
+  // The marker has the shard of the key, and the prefix of its user.
   const hasTag = tagOf(key).length < Buffer.byteLength(key);
   const parts = hasTag ? [key, ":invalidated"] : [key, "{", key, "}:invalidated"];
-  return Buffer.concat(parts.map((part) => Buffer.from(part)));
-}
-
-/** True if the user's rights or the key's name allow no marker. `invalidate` then fails too. */
-export function isMarkerUnusable(error: unknown): boolean {
-  return hasCode(error, "NOPERM") || hasCode(error, "CROSSSLOT") || hasCause(error, "too_large");
+  const marker = Buffer.concat(parts.map((part) => Buffer.from(part)));
+  return new Transaction().delete(key).set(marker, "", { ttl: MARKER_TTL_MS });
 }

@@ -3,8 +3,8 @@
 // Invariant: a LOCK that may have arrived ends as a lease in the table, or is given back.
 
 import { randomUUID } from "node:crypto";
-import { count, duration, fenceWords, positiveMillis, text } from "./arguments.js";
-import { currentCaller } from "./callers.js";
+import { count, duration, fenceWords, millis, text } from "./arguments.js";
+import { currentCaller, type Hold } from "./callers.js";
 import {
   ClosedError,
   DeadlockError,
@@ -18,6 +18,7 @@ import { after, Bell, now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { ENDED, Lease, type LeaseKeeper, NOT_RENEWED } from "./leases.js";
 import type { CallOptions, LockOptions } from "./options.js";
+import { outerLocks } from "./outer-locks.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 
@@ -26,6 +27,8 @@ const TRUSTED_PART = 0.9;
 // The cluster accepts 30 days.
 const WAIT_MAX_MS = 29 * 86_400_000;
 const ATTEMPT_WAIT_MIN_MS = 1000;
+// A shorter lease is probably meant in seconds, and would end at the first pause of the process.
+const TTL_MIN_MS = 100;
 const RELEASED = "it was released";
 const CLOSED = "the client is closed";
 
@@ -50,17 +53,28 @@ export function claimOf(
 ): Claim {
   const { shared, slots, owner, signal, timeout } = options;
   if (shared && slots !== undefined) throw new UsageError("a lock is either shared or has slots, not both");
+  if (options.ttl !== undefined && millis("ttl", options.ttl) < TTL_MIN_MS)
+    throw new UsageError(
+      `ttl must be at least ${TTL_MIN_MS} milliseconds, not ${options.ttl}; 30 s are 30_000`,
+    );
   return {
     purpose,
     name: text("name", name),
     mode: shared ? ["SHARED"] : slots === undefined ? [] : ["SLOTS", String(count("slots", slots))],
-    ttl: positiveMillis("ttl", options.ttl ?? ttl),
+    ttl: Math.ceil(options.ttl ?? ttl),
     wait: duration("wait", options.wait ?? wait),
     owner: owner === undefined ? undefined : text("owner", owner),
     address,
     signal,
     timeout,
   };
+}
+
+const selfWaits = new WeakSet<DeadlockError>();
+
+/** Returns whether a caller has asked for its own outer lock. No later attempt would get it. */
+export function waitsForItself(error: DeadlockError): boolean {
+  return selfWaits.has(error);
 }
 
 interface Holder {
@@ -76,7 +90,8 @@ function holderWords(command: string, name: string, owner: string, token: number
   return [command, name, "OWNER", owner, "TOKEN", String(token)];
 }
 
-export class LockLease extends Lease {
+export class LockLease extends Lease implements Hold {
+  readonly account: string;
   readonly name: string;
   readonly owner: string;
   readonly token: number;
@@ -84,8 +99,13 @@ export class LockLease extends Lease {
   readonly #onEnd: (lease: LockLease, loss: string) => void;
   #validUntilDate = Infinity;
 
-  constructor(claim: Claim, owner: string, token: number, onEnd: (lease: LockLease, loss: string) => void) {
+  constructor(
+    claim: Claim,
+    { account, owner, token }: Omit<Hold, "name">,
+    onEnd: (lease: LockLease, loss: string) => void,
+  ) {
     super(claim.ttl);
+    this.account = account;
     this.name = claim.name;
     this.owner = owner;
     this.token = token;
@@ -149,15 +169,26 @@ export class LockTable {
     // A semaphore admits several writers, so no update relies on it.
     const isSemaphore = Number(claim.mode[1]) > 1;
     const caller = claim.purpose === "plain" && !isSemaphore ? currentCaller() : undefined;
+    let outer: Hold[] = [];
     this.#transport.hold();
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);
+      // The cluster knows the other locks of the same owner.
+      const counts = (hold: Hold): boolean =>
+        hold.account === this.#transport.account && hold.owner !== claim.owner;
+      const search = claim.wait > 0 ? outerLocks(counts) : undefined;
+      if (search) outer = await search;
+      const options = outer.flatMap(({ name, token }) => ["WITHIN", name, String(token)]);
+      if (claim.purpose === "election" && claim.wait > 0) options.push("STANDBY");
       for (let wait = claim.wait; ; wait = until - now()) {
-        const options = claim.purpose === "election" && claim.wait > 0 ? ["STANDBY"] : [];
         const lease = await this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
         if (lease) caller?.noteLock(lease);
         if (lease || now() >= until) return lease;
       }
+    } catch (error) {
+      if (error instanceof DeadlockError && outer.some(({ name }) => name === claim.name))
+        selfWaits.add(error);
+      throw error;
     } finally {
       this.#claims.delete(claim);
       this.#transport.release();
@@ -267,7 +298,7 @@ export class LockTable {
     const id = claim.owner ?? randomUUID().replaceAll("-", "");
     const owner = claim.address === undefined ? id : `${id} ${claim.address}`;
     const words = ["LOCK", name, ...claim.mode, "OWNER", owner, "TTL", String(claim.ttl), "NOTIFY"];
-    const request = Request.waiting([...words, ...options], "WAIT", wait);
+    const request = Request.waiting(wait > 0 ? [...words, ...options] : words, "WAIT", wait);
     // These may wait without end. Those of frozen processes must not get the lock in turn.
     if (claim.purpose !== "plain") request.attemptWait = Math.max(claim.ttl / 2, ATTEMPT_WAIT_MIN_MS);
     request.undo = (token) => {
@@ -278,7 +309,11 @@ export class LockTable {
     try {
       const token = await send(request);
       if (token === null) return undefined;
-      lease = new LockLease(claim, owner, token as number, this.#onEnd);
+      lease = new LockLease(
+        claim,
+        { account: this.#transport.account, owner, token: token as number },
+        this.#onEnd,
+      );
       lease.restart(request.sentAt);
       if (now() > lease.renewAt) {
         // The grant came at some time during the wait, so the end of its lease is unknown.

@@ -1,7 +1,17 @@
 // Messages of topics, and the commands that fetch and answer them.
 
 import type { AsyncResource } from "node:async_hooks";
-import { addOption, addTime, fenceWords, flag, positiveMillis, text, word } from "./arguments.js";
+import {
+  addOption,
+  addTime,
+  anyText,
+  fenceWords,
+  flag,
+  positiveMillis,
+  text,
+  timestamp,
+  word,
+} from "./arguments.js";
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import { checkBase, RESULT_HEADER, shorten } from "./jobs/format.js";
@@ -15,6 +25,7 @@ import type {
 } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
+import { exactText, nameText } from "./text.js";
 
 export const ACK_IDS_MAX = 1024;
 export const MESSAGE_OPTIONS = [
@@ -67,9 +78,11 @@ export class Message implements Delivery {
     this.body = row.body;
   }
 
-  /** Returns the body, decoded as UTF-8. */
+  /** Returns the body as text. It throws a `TypeError` unless that is UTF-8. */
   text(): string {
-    return this.body.toString();
+    const body = exactText(this.body);
+    if (body !== undefined) return body;
+    throw new TypeError(`message ${this.id} is not UTF-8; read the binary data from its property body`);
   }
 }
 
@@ -115,14 +128,15 @@ export function rowsOf(reply: RawReply): Row[] {
 }
 
 export function textsOf(headers: Record<string, Buffer> = {}): Record<string, string> {
-  return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name, value.toString()]));
+  return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name, nameText(value)]));
 }
 
 export function addHeaders(words: Word[], headers: Readonly<Record<string, Value>>): Word[] {
   if (typeof headers !== "object" || headers === null || Symbol.iterator in headers) {
     throw new TypeError("headers must be a plain object; Object.fromEntries makes one");
   }
-  for (const [name, value] of Object.entries(headers)) words.push("HEADER", name, word(value));
+  for (const [name, value] of Object.entries(headers))
+    words.push("HEADER", text("the name of a header", name), word(value));
   return words;
 }
 
@@ -138,8 +152,6 @@ export interface Publication {
 export function nameWord(name: Value): Word {
   if (typeof name === "number" && !Number.isSafeInteger(name))
     throw new UsageError(`a number as a name must be whole and below 2^53, not ${name}; pass a string`);
-  if (typeof name === "string" && /\p{Surrogate}/u.test(name))
-    throw new UsageError("a name must not have half of a surrogate pair");
   return word(name);
 }
 
@@ -157,10 +169,7 @@ export function publication(topic: string, body: Word, options: PublishOptions):
   addOption(words, "TENANT", options.tenant);
   addOption(words, "PRIORITY", options.priority);
   addTime(words, "DELAY", "delay", options.delay);
-  if (options.at !== undefined && !(Number(options.at) >= 0)) {
-    throw new UsageError("at must be a valid Date, or milliseconds since 1970");
-  }
-  addTime(words, "AT", "at", options.at?.valueOf());
+  if (options.at !== undefined) addOption(words, "AT", timestamp("at", options.at));
   addTime(words, "TTL", "ttl", options.ttl);
   if (options.fence !== undefined) words.push(...fenceWords(options.fence));
   if (options.headers === undefined) return { words, headers: 0 };
@@ -242,7 +251,7 @@ export function nackWords(delivery: Delivery, options: NackOptions = {}): Word[]
   addTime(words, "DELAY", "delay", options.delay);
   if (options.keep) words.push("KEEP");
   if (options.dead) words.push("DEAD");
-  if (options.reason !== undefined) words.push("REASON", shorten(text("reason", options.reason)));
+  if (options.reason !== undefined) words.push("REASON", shorten(anyText("reason", options.reason)));
   return words;
 }
 

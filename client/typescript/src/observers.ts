@@ -1,11 +1,13 @@
-// Follows a key, or the holders of a lock, with the reads that wait for a change.
+// Follows a key, a prefix or the holders of a lock, with the reads that wait for a change.
 
+import { word } from "./arguments.js";
 import { messageOf, UnavailableError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import type { CallOptions, Data } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { dataOrNull, fieldsOf } from "./replies.js";
+import { nameText } from "./text.js";
 
 export const WAIT_MAX_MS = 30_000;
 
@@ -36,7 +38,7 @@ export interface Member {
 export interface Observation<T> {
   state: T;
   /** The argument of AFTER. */
-  revision: number;
+  revision: number | Buffer;
   /** Equal for equal states. */
   identity: string;
 }
@@ -69,10 +71,13 @@ export function hashState<Binary extends boolean>(
 function holders(reply: RawReply, mode: string): Observation<Member[]> {
   const info = reply as unknown as LockInfo;
   // The owner is a random id, a space and the address. The node may put `user/` before the id.
-  const state = info.holders
+  const all = info.holders
     .filter((holder) => holder.mode.toString() === mode)
-    .map(({ owner, token }) => ({ address: owner.toString().replace(/^[^ ]* ?/, ""), token }))
+    .map(({ owner, token }) => ({ address: nameText(owner).replace(/^[^ ]* ?/, ""), token }))
     .sort((a, b) => (a.token < b.token ? -1 : 1));
+  // After a restart, the entry of the earlier process stays until its lease ends. No address is no identity.
+  const newest = new Map(all.map((member) => [member.address, member]));
+  const state = all.filter((member) => member.address === "" || newest.get(member.address) === member);
   return { state, revision: info.revision ?? 0, identity: state.map((member) => member.token).join() };
 }
 
@@ -96,7 +101,7 @@ export async function* changes<T>(
   for (;;) {
     yield last.state;
     for (const known = last.identity; last.identity === known;) {
-      const request = Request.waiting([...read, "AFTER", String(last.revision)], "WAIT", WAIT_MAX_MS);
+      const request = Request.waiting([...read, "AFTER", word(last.revision)], "WAIT", WAIT_MAX_MS);
       try {
         last = observe(await transport.send(request, timeout, signal));
       } catch (error) {

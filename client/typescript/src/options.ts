@@ -78,7 +78,7 @@ export interface CallOptions {
 
 /** The options of a call that returns values. */
 export interface ReadOptions<Binary extends boolean = boolean> extends CallOptions {
-  /** Returns each value as a `Buffer`. By default, it is decoded as UTF-8. */
+  /** Returns each value as a `Buffer`. By default, it is text, and a `TypeError` unless it is UTF-8. */
   binary?: Binary | undefined;
 }
 
@@ -90,10 +90,10 @@ export interface SetOptions extends CallOptions {
   keepTtl?: boolean | undefined;
   /** Writes only if the key does not exist. */
   ifAbsent?: boolean | undefined;
-  /** Writes only if the key has this version, as `getVersioned` returns it. */
-  ifVersion?: number | bigint | undefined;
-  /** Writes only if the key has this value. */
-  ifValue?: Value | undefined;
+  /** Writes only if the key has this version, as `getVersioned` returns it. `undefined` is refused. */
+  ifVersion?: number | bigint;
+  /** Writes only if the key has this value, or with null if it does not exist. `undefined` is refused. */
+  ifValue?: Value | null;
   /** The call throws `FencedError` unless this lock is still held. */
   fence?: Fence | undefined;
 }
@@ -106,11 +106,21 @@ export interface ComputeOptions<Binary extends boolean = boolean> extends ReadOp
   wait?: number | undefined;
 }
 
+/** The options of `rateLimit`. */
+export interface RateLimitOptions extends CallOptions {
+  /** The period of the limit, in milliseconds, and at least 100. The calls come back evenly during it. */
+  per: number;
+  /** This call counts as so many calls, at most `burst`. The default is 1. */
+  cost?: number | undefined;
+  /** So many calls are allowed at once after a pause. The default is the limit. */
+  burst?: number | undefined;
+}
+
 /** The options of `join`. */
 export interface JoinOptions extends CallOptions {
   /**
    * The lease, in milliseconds: if this process dies, the lock ends after at most this time. The
-   * default is 30 s, and 10 s for `campaign` and `join`.
+   * default is 30 s, and 10 s for `campaign` and `join`. The minimum is 100 ms.
    */
   ttl?: number | undefined;
 }
@@ -131,9 +141,9 @@ export interface LockOptions extends CampaignOptions {
   /** Makes a semaphore that admits so many holders. */
   slots?: number | undefined;
   /**
-   * By default, each acquisition has a random owner. If one unit of work takes several locks, pass
-   * the `owner` of the first to the others: a cycle of waits then throws `DeadlockError` at once.
-   * Equal owners do not exclude each other.
+   * By default, each acquisition has a random owner. If one unit of work takes several locks without
+   * `withLock`, pass the `owner` of the first to the others: a cycle of waits then throws `DeadlockError`
+   * at once. Equal owners do not exclude each other.
    */
   owner?: string | undefined;
 }
@@ -257,8 +267,8 @@ export interface GroupOptions extends CallOptions {
 
 /** The options of `pauseTopic` and `resumeTopic`. */
 export interface PauseOptions extends GroupOptions {
-  /** Only the jobs of this tenant, in all groups. */
-  tenant?: Value | undefined;
+  /** Only the jobs of this tenant, in all groups. `undefined` is refused. */
+  tenant?: Value;
 }
 
 /** The options of `jobs`. */

@@ -1,8 +1,9 @@
 // Converts replies into the values that callers get.
 
 import { RefusedError } from "./errors.js";
-import type { Data } from "./options.js";
+import type { Data, Key } from "./options.js";
 import type { RawReply } from "./protocol/frames.js";
+import { exactText } from "./text.js";
 
 /**
  * The reply to any command. A status such as `"OK"` is always a string. An integer is a `bigint`
@@ -19,15 +20,27 @@ export type Reply<Binary extends boolean = false> =
   | Reply<Binary>[]
   | { [field: string]: Reply<Binary> };
 
-export function data<Binary extends boolean>(bytes: Buffer, binary: Binary | undefined): Data<Binary> {
-  return (binary ? bytes : bytes.toString()) as Data<Binary>;
+function notText(subject: string): TypeError {
+  return new TypeError(`${subject} is not UTF-8; read it with the option { binary: true }`);
+}
+
+/** `key` is for the error. */
+export function data<Binary extends boolean>(
+  bytes: Buffer,
+  binary: Binary | undefined,
+  key?: Key,
+): Data<Binary> {
+  const value = binary ? bytes : exactText(bytes);
+  if (value !== undefined) return value as Data<Binary>;
+  throw notText(typeof key === "string" ? `the key ${JSON.stringify(key)} has data that` : "the data");
 }
 
 export function dataOrNull<Binary extends boolean>(
   reply: RawReply | undefined,
   binary: Binary | undefined,
+  key?: Key,
 ): Data<Binary> | null {
-  return Buffer.isBuffer(reply) ? data(reply, binary) : null;
+  return Buffer.isBuffer(reply) ? data(reply, binary, key) : null;
 }
 
 export function fieldsOf<Binary extends boolean>(
@@ -41,7 +54,11 @@ export function decoded<Binary extends boolean>(reply: RawReply, binary: Binary 
   if (binary || reply === null || typeof reply !== "object" || reply instanceof RefusedError) {
     return reply as Reply<Binary>;
   }
-  if (Buffer.isBuffer(reply)) return reply.toString();
   if (Array.isArray(reply)) return reply.map((item) => decoded(item, binary));
-  return Object.fromEntries(Object.entries(reply).map(([name, item]) => [name, decoded(item, binary)]));
+  if (!Buffer.isBuffer(reply) && Object.keys(reply).every((name) => name.isWellFormed()))
+    return Object.fromEntries(Object.entries(reply).map(([name, item]) => [name, decoded(item, binary)]));
+  const text = Buffer.isBuffer(reply) ? exactText(reply) : undefined;
+  // A caller must not take this error for a refusal, and repeat a write.
+  if (text === undefined) throw notText("the call has succeeded, but its reply");
+  return text;
 }

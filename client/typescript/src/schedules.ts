@@ -9,6 +9,7 @@
 // rule still has workers. docs/coding/writing-a-library.md has all steps, and the stored formats.
 
 import { isDeepStrictEqual } from "node:util";
+import { TIMESTAMP_MIN_MS } from "./arguments.js";
 import type { Core } from "./core.js";
 import { itemsOf, type Sender } from "./cursor.js";
 import { isTransient, messageOf, UsageError } from "./errors.js";
@@ -23,6 +24,7 @@ import { Request } from "./protocol/request.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 import { latestPlausible, makeRule, nextAfterRun, nextTime, portable, type Rule } from "./rules.js";
 import type { TopicSetup } from "./tasks/setup.js";
+import { nameBytes, nameText } from "./text.js";
 import { Transaction } from "./transaction.js";
 import type { Settings } from "./worker/context.js";
 
@@ -69,10 +71,10 @@ export async function listSchedules(send: Sender, topic: string): Promise<Schedu
   const prefix = namesOf(topic, "").key;
   const filter = ["MATCH", `${prefix.replace(/[\\*?[\]]/g, "\\$&")}*`, "COUNT", "1000"];
   const found = new Set<string>();
-  for await (const key of itemsOf(send, ["SCAN"], filter)) found.add((key as Buffer).toString());
+  for await (const key of itemsOf(send, ["SCAN"], filter)) found.add(nameText(key as Buffer));
   if (found.size === 0) return [];
   const keys = [...found].sort();
-  const values = (await send(["MGET", ...keys])) as (Buffer | null)[];
+  const values = (await send(["MGET", ...keys.map(nameBytes)])) as (Buffer | null)[];
   return values.flatMap((value, index) => {
     if (!value) return [];
     const { rule, next } = parseState(value.toString());
@@ -238,7 +240,9 @@ export class Ticker {
 
   /** Returns false if the key has changed. That makes a repetition safe without a session. */
   async #commitWithTick(transaction: Transaction, due: number): Promise<boolean> {
-    transaction.publish(this.#ticks.topic, due, { at: due, unique: due, ttl: TICK_TTL_MS });
+    // A stored time may be so early that `at` would take it for seconds.
+    const at = Math.max(due, TIMESTAMP_MIN_MS);
+    transaction.publish(this.#ticks.topic, due, { at, unique: due, ttl: TICK_TTL_MS });
     return (await this.#send(transaction.request("read"))) !== null;
   }
 

@@ -3,6 +3,7 @@
 import { addLimit, addRate, flag, text, word } from "./arguments.js";
 import type { TenantOptions, Value } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
+import { nameText } from "./text.js";
 
 /** A tenant of a topic, in one consumer group. A limit that does not apply is null. */
 export interface TenantInfo {
@@ -37,7 +38,7 @@ export function tenantInfo(reply: RawReply): TenantInfo {
   const { tenant, ready, delayed, leased, age, rate, maxleased, maxlen, held_by } = reply as Row;
   const limits = { rate, maxLeased: maxleased, maxLength: maxlen };
   return {
-    tenant: String(tenant),
+    tenant: nameText(tenant),
     ready,
     delayed,
     leased,

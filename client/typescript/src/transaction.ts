@@ -4,6 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import {
   addOption,
   addTime,
+  checkDefined,
   fenceWords,
   idWords,
   jobId,
@@ -388,9 +389,11 @@ export class Transaction {
 export function setWords(key: Key, value: Value, options: SetOptions): Word[] {
   const words = ["SET", word(key), word(value)];
   addTime(words, "PX", "ttl", options.ttl);
+  checkDefined(options, "ifVersion", "a missing key has the version 0. To write in any case");
+  checkDefined(options, "ifValue", "null stands for a missing key. To write in any case");
   addOption(words, "IFVER", options.ifVersion);
-  addOption(words, "IFEQ", options.ifValue);
-  if (options.ifAbsent) words.push("NX");
+  addOption(words, "IFEQ", options.ifValue ?? undefined);
+  if (options.ifAbsent || options.ifValue === null) words.push("NX");
   if (options.keepTtl) words.push("KEEPTTL");
   return words;
 }
@@ -405,7 +408,8 @@ export function entryWords(call: string, entries: Entries): Word[] {
   }
   const words: Word[] = [];
   for (const pair of Symbol.iterator in entries ? entries : Object.entries(entries)) {
-    if (typeof pair !== "object") throw new TypeError("each entry must be a pair of a key and a value");
+    if (typeof pair !== "object" || pair === null)
+      throw new TypeError("each entry must be a pair of a key and a value");
     words.push(word(pair[0]), word(pair[1]));
   }
   return words;

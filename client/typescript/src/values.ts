@@ -13,7 +13,6 @@ import type { Word } from "./protocol/frames.js";
 const BYTES = Buffer.from("bytes:");
 const JSON_PREFIX = "json:";
 export const PATH_LENGTH_MAX = 200;
-const LONE_SURROGATE = /\p{Surrogate}/u;
 
 const SUBJECTS = {
   body: "the body",
@@ -38,9 +37,11 @@ export interface Encoded {
 
 export function encodeBody(body: unknown, isJson: boolean | undefined, isExact: boolean): Encoded {
   if (isJson) return { word: toJson(body, isExact), changes: findChanges(body, isExact) };
-  const isBroken = typeof body === "string" && LONE_SURROGATE.test(body);
-  const changes = isBroken ? [{ kind: "a string with half of a surrogate pair", path: "" }] : [];
-  return { word: word(body as Value), changes };
+  if (typeof body !== "string" || body.isWellFormed()) return { word: word(body as Value), changes: [] };
+  return {
+    word: body.toWellFormed(),
+    changes: [{ kind: "a string with half of a surrogate pair", path: "" }],
+  };
 }
 
 /** Returns `json:` and JSON, or `bytes:` and bytes. */

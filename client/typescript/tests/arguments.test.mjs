@@ -122,7 +122,7 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
   const message = { topic: name, id: 1, attempt: 1 };
   const argumentsOf = {
     "": "connect result progress state info cancel retry release",
-    a: "get getVersioned invalidate delete exists ttl scan follow getHash getHashVersioned followHash lock tryLock leader followLeader members followMembers jobs history tenants pauseTopic resumeTopic schedules fetch timeOut",
+    a: "get getVersioned invalidate delete exists ttl scan follow getPrefix followPrefix getHash getHashVersioned followHash lock tryLock leader followLeader members followMembers jobs history tenants pauseTopic resumeTopic schedules fetch timeOut",
     "a a": "set getField deleteFields campaign join publish publishFull submit findJob removeSchedule signal",
     "a 1": "increment expire removeJobs retryJobs",
     "a a 1": "incrementField",
@@ -132,6 +132,7 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
     commit: [new Transaction().delete(name)],
     getMany: [[name]],
     getOrCompute: [name, () => ""],
+    rateLimit: [name, 1],
     setMany: [{ a: 1 }],
     setFields: [name, { a: 1 }],
     withLock: [name, ignore],
@@ -155,6 +156,7 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
       (each) => !["close", "addHook", "job", "worker", "task", "bind", "sendSignal"].includes(each),
     )) {
       const options = method.startsWith("configure") ? { signal, maxLength: 1 } : { signal };
+      if (method === "rateLimit") options.per = 1000;
       const list = method === "history" && object !== other ? [] : lists[method];
       const result = object[method](...list, options);
       calls.push(result.next?.() ?? result);

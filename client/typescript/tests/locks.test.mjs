@@ -152,15 +152,27 @@ nodeTest("observers follow the leader", async ({ q, name, untilLock }) => {
 });
 
 nodeTest("observers follow the members", async ({ q, name }) => {
-  const first = await q.join(name, "same");
-  await q.join(name, "same");
-  await q.join(name, "");
+  const first = await q.join(name, "a");
+  for (const address of ["b", "", ""]) await q.join(name, address);
   const observer = q.followMembers(name);
   const addresses = async () => (await observer.next()).value.map(({ address }) => address);
-  assert.deepEqual(await addresses(), ["same", "same", ""]);
+  assert.deepEqual(await addresses(), ["a", "b", "", ""]);
   await first.release();
-  assert.deepEqual(await addresses(), ["same", ""]);
+  assert.deepEqual(await addresses(), ["b", "", ""]);
   assert.equal(await q.leader(name), null);
+});
+
+nodeTest("a member that restarts at its address is listed once", async ({ q, name, program }) => {
+  const other = await q.join(name, "other");
+  for (let start = 0; start < 3; start++) {
+    const child = program(`console.log((await q.join(name, "here", { ttl: 600_000 })).token);`);
+    const members = [
+      { address: "other", token: other.token },
+      { address: "here", token: Number(await child.line()) },
+    ];
+    child.kill("SIGKILL");
+    assert.deepEqual([await q.members(name), (await q.followMembers(name).next()).value], [members, members]);
+  }
 });
 
 nodeTest("a candidate repeats its wait, and keeps its place", async ({ q, name, open, proxy, untilLock }) => {

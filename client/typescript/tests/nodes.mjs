@@ -133,8 +133,13 @@ export async function startCluster(server, { size = 1, shards = 1, isSecure = fa
   const kill = (index) => nodes[index].child.kill("SIGKILL");
   if (!isSecure)
     return { ports, restart, kill, url: `quorate://${ports.map((port) => `127.0.0.1:${port}`)}` };
-  const words = [`--server=127.0.0.1:${ports[0]}`, secret, "user", "add", "ops", "--admin"];
-  const add = () => run(join(dirname(server), "quorate"), words).catch(() => ({ stdout: "" }));
-  const [login] = await poll("a user", async () => /ops:[^@]+@/.exec((await add()).stdout));
-  return { ports, url: `quorates://${login}localhost:${ports[0]}`, caFile: `${directory}/keys/ca.pem` };
+  const addUser = async (user, rights) => {
+    const words = [`--server=127.0.0.1:${ports[0]}`, secret, "user", "add", user, rights];
+    const add = () => run(join(dirname(server), "quorate"), words).catch(() => ({ stdout: "" }));
+    const [login] = await poll("a user", async () =>
+      new RegExp(`(?<=//)${user}:[^@]+@`).exec((await add()).stdout),
+    );
+    return `quorates://${login}localhost:${ports[0]}`;
+  };
+  return { ports, addUser, url: await addUser("ops", "--admin"), caFile: `${directory}/keys/ca.pem` };
 }

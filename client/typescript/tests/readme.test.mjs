@@ -18,6 +18,7 @@ function runExample(source, given) {
 const [
   connecting,
   hashes,
+  prefixes,
   locks,
   named,
   workers,
@@ -61,6 +62,17 @@ nodeTest("the example of a hash", async ({ q }) => {
     console: { log: (line) => controller.abort(line) },
   };
   assert.deepEqual(await runExample(hashes, names).catch((line) => line), { host: "db2" });
+});
+
+nodeTest("the example of a prefix", async ({ q }) => {
+  const controller = new AbortController();
+  const lines = [];
+  const log = (...line) => lines.push(line) === 2 && controller.abort();
+  await assert.rejects(runExample(prefixes, { q, signal: controller.signal, console: { log } }), {
+    name: "AbortError",
+  });
+  const settings = new Map([["config/uploads", "5"]]);
+  assert.deepEqual(lines, [[settings], [settings, []]]);
 });
 
 nodeTest("the example of a lock", async ({ q }) => {

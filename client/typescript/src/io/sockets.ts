@@ -12,6 +12,7 @@ import { now, TimerAlarm } from "./time.js";
 
 // A large write goes out in parts, and the end of each shows that the node is alive.
 const PART_BYTES = 128 << 10;
+const PEM_START = "-----BEGIN";
 const ATTEMPT_MS = 1000;
 const FLUSH_WITHIN_MS = 1000;
 
@@ -21,11 +22,11 @@ export class SocketHost implements Host {
   readonly #caFile: string | URL | undefined;
   #ca: string | undefined;
 
-  constructor(isTls: boolean, ca: string | undefined, caFile: string | URL | undefined) {
+  constructor(isTls: boolean, ca: Buffer | undefined, caFile: string | URL | undefined) {
     this.#isTls = isTls || ca !== undefined || caFile !== undefined;
     this.#caFile = caFile;
     try {
-      const pem = caFile === undefined ? ca : readFileSync(caFile, "utf8");
+      const pem = caFile === undefined ? ca : readFileSync(caFile);
       if (pem !== undefined) this.#ca = checked(pem);
     } catch (error) {
       const source = caFile === undefined ? "the option ca" : `the CA file ${JSON.stringify(caFile)}`;
@@ -53,7 +54,7 @@ export class SocketHost implements Host {
     if (!this.#isTls) return new SocketWire(tcp, tcp, receiver);
     try {
       // The secret of the cluster may be rotated while this client runs.
-      if (this.#caFile !== undefined) this.#ca = checked(readFileSync(this.#caFile, "utf8"));
+      if (this.#caFile !== undefined) this.#ca = checked(readFileSync(this.#caFile));
     } catch {
       // The file is being replaced. Its last content is still good.
     }
@@ -63,8 +64,15 @@ export class SocketHost implements Host {
   }
 }
 
-/** Node.js would ignore a text that has no certificate. */
-function checked(pem: string): string {
+/** Editors on Windows begin a file with a byte order mark, which the decoder drops. */
+function checked(bytes: Buffer): string {
+  const mark = bytes.toString("hex", 0, 2);
+  const pem = new TextDecoder(mark === "fffe" ? "utf-16le" : mark === "feff" ? "utf-16be" : "utf-8").decode(
+    bytes,
+  );
+  if (pem.replaceAll("\0", "").includes(PEM_START) && !pem.includes(PEM_START))
+    throw new Error("its encoding seems to be UTF-16 or UTF-32; save it as UTF-8");
+  // Node.js would ignore a text that has no certificate.
   new X509Certificate(pem);
   return pem;
 }

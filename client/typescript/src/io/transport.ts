@@ -41,6 +41,10 @@ export class Transport {
   readonly listeners = new Set<Partial<Listener>>();
   /** The default time limit of a request. */
   readonly timeout: number;
+  /** Clients with the same text use the same cluster. */
+  readonly cluster: string;
+  /** Clients with the same text also have the same user. */
+  readonly account: string;
   readonly #url: Url;
   readonly #host: Host;
   readonly #onWarning: OnWarning;
@@ -54,17 +58,14 @@ export class Transport {
 
   constructor(url: Url, host: Host, timeout: number, onWarning: OnWarning) {
     this.#url = url;
-    this.#host = host;
-    this.timeout = timeout;
-    this.#onWarning = onWarning;
-  }
-
-  /** Clients with the same text use the same cluster. */
-  get cluster(): string {
-    return this.#url.addresses
+    this.cluster = url.addresses
       .map(({ label }) => label)
       .sort()
       .join();
+    this.account = `${url.login?.[0].toString("hex")}@${this.cluster}`;
+    this.#host = host;
+    this.timeout = timeout;
+    this.#onWarning = onWarning;
   }
 
   get database(): number {

@@ -3,6 +3,7 @@
 import { textsOf } from "../messages.js";
 import type { JobState } from "../options.js";
 import type { RawReply } from "../protocol/frames.js";
+import { nameText } from "../text.js";
 
 /** A job, as one consumer group has it. What does not apply is null. */
 export interface JobGroupInfo {
@@ -82,7 +83,9 @@ const BYTES = new Set(["body", "result", "value"]);
 function converted(name: string, value: unknown): unknown {
   if (FLAGS.has(name)) return Boolean(value);
   if (DATES.has(name) && value !== null) return new Date(value as number);
-  return Buffer.isBuffer(value) && !BYTES.has(name) ? value.toString() : value;
+  if (!Buffer.isBuffer(value) || BYTES.has(name)) return value;
+  // The cluster may have cut a reason within a character.
+  return name === "reason" ? value.toString() : nameText(value);
 }
 
 /** Returns the fields of a reply with the names and types that callers get. */

@@ -9,6 +9,7 @@ import { Request, type Resend } from "./request.js";
 export { READS, WRITES };
 
 const SLOTS = 16_384;
+const MS_OF_UNITS: Record<string, number> = { MS: 1, S: 1000, M: 60_000, H: 3_600_000, D: 86_400_000 };
 const WITHOUT_SHARD = names("PUBLISH SPUBLISH SELECT");
 const ADVICE: [Set<string>, string][] = [
   [names("AUTH HELLO QUIT RESET SESSION"), "the client manages its connection"],
@@ -80,9 +81,10 @@ export function requestFor(words: Word[]): Request {
   let [wait, waitIndex] = [0, 0];
   for (const name of waitOptions ?? []) {
     const at = options.get(name) ?? words.length;
-    const text = upper(words[at]);
+    const [, digits, unit = "MS"] = /^(\d{1,15})(MS|[SMHD])?$/.exec(upper(words[at])) ?? [];
+    const time = Number(digits) * MS_OF_UNITS[unit]!;
     // FILL is also the time for the caller's work, so it does not shrink.
-    if (/^\d{1,15}$/.test(text) && Number(text)) [wait, waitIndex] = [Number(text), name === "FILL" ? 0 : at];
+    if (time > 0) [wait, waitIndex] = [time, name === "FILL" ? 0 : at];
   }
   const request = new Request(words, resendOf(command, words, options, wait), nameIn(words));
   request.wait = wait;

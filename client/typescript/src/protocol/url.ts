@@ -42,6 +42,7 @@ export function checkLoginWithoutTls(url: Url): void {
 /** `source` says in an error where the text comes from. */
 export function parseUrl(text: string, source = "the URL"): Url {
   try {
+    if (!text.isWellFormed()) throw new Error("it has half of a surrogate pair");
     return parse(text.trim());
   } catch (fault) {
     const advice = "write quorates://user:password@host1,host2:7411";

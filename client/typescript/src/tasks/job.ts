@@ -1,6 +1,6 @@
 // What the handler of a task gets: a `Job` whose values have types, and that has an inbox.
 
-import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.js";
+import { anyText, checkFunction, flag, optionsCheck, timeLeft } from "../arguments.js";
 import { messageOf, UsageError } from "../errors.js";
 import { SCHEDULED_HEADER, scheduledTimeOf } from "../jobs/format.js";
 import type { ReceiveOptions } from "../options.js";
@@ -110,7 +110,7 @@ export class TypedJob extends Job {
       checkStep(options);
       checkFunction("a step", work);
       const schema = checkSchema("returns", options.returns);
-      const what = `the value of the step ${JSON.stringify(text("name", name))}`;
+      const what = `the value of the step ${JSON.stringify(anyText("name", name))}`;
       const stored = await steps.step(name, async () => {
         this.#orReject(() => checkStorable(schema, what));
         const value = await work();
@@ -125,7 +125,7 @@ export class TypedJob extends Job {
       const words = timeoutWords("receive", options);
       const orClose = flag("orClose", options.orClose);
       if (orClose && options.timeout !== Infinity) words.push("CLOSE");
-      return await steps.receive(text("name", name), words, orClose, (json) =>
+      return await steps.receive(anyText("name", name), words, orClose, (json) =>
         this.#task.fromStored("message", json),
       );
     });

@@ -7,7 +7,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
-import { type CallerPlace, callerPlaces, type ClientLock } from "../callers.js";
+import { type Block, type CallerPlace, callerPlaces, type ClientLock } from "../callers.js";
 import { messageOf, UsageError } from "../errors.js";
 import { nextTurn, now, pause, TimerAlarm } from "../io/time.js";
 import { EVENT_RESULT_BYTES_MAX } from "../jobs/format.js";
@@ -99,7 +99,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     lease.holder = this;
   }
 
-  async runHandler(): Promise<void> {
+  /** Each delivery has its own function, because `block` names it. */
+  readonly runHandler = async (): Promise<void> => {
     try {
       if (this.#lease.row.suspect) {
         await this.#ownSlot().beAlone();
@@ -135,7 +136,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     } finally {
       if (this.#isGivenUp) this.#worker.app.countOverrun(-1);
     }
-  }
+  };
 
   // For the lease
 
@@ -160,6 +161,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   // For the client
+
+  block(): Block | undefined {
+    return this.locks && { waiter: this.#steps?.stepWaiter ?? this.runHandler, holds: this.locks.held };
+  }
 
   noteLock(lock: ClientLock): void {
     this.#clientLocks = [...(this.#clientLocks ?? []).filter((other) => !other.isReleased), lock];

@@ -73,9 +73,15 @@ class JobCall<T> extends Promise<T> {
   #ignored: Set<unknown> | undefined;
 
   static of<T>(result: T | Promise<T>, ignored: Set<unknown>): Promise<T> {
-    const call = new JobCall<T>((resolve) => resolve(result));
-    // An ignored call fails its job, and must not end the process.
-    if (result instanceof Promise) call.catch(() => undefined);
+    const call: JobCall<T> = new JobCall<T>((resolve, reject) => {
+      if (!(result instanceof Promise)) return resolve(result);
+      result.then(resolve, (error: Error) => {
+        // An ignored call fails its job, and must not end the process. An earlier listener would end the
+        // asynchronous stack here, and so hide the outer locks.
+        void Promise.prototype.then.call(call, undefined, () => undefined);
+        reject(error);
+      });
+    });
     call.#ignored = ignored.add(call);
     return call;
   }

@@ -2,6 +2,7 @@
 
 import {
   addTime,
+  anyText,
   checkFunction,
   checkIterable,
   checkPlainOptions,
@@ -17,6 +18,7 @@ import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "..
 import type { Word } from "../protocol/frames.js";
 import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
 import type { TaskUse } from "../tasks/setup.js";
+import { nameText } from "../text.js";
 import type { Transaction } from "../transaction.js";
 import type { Values } from "../values.js";
 import { libraryReject } from "./errors.js";
@@ -109,6 +111,10 @@ export function timeoutWords(call: "waitFor" | "receive", options: WaitOptions):
   return words;
 }
 
+function textOrNull(name: Buffer | null | undefined): string | null {
+  return name ? nameText(name) : null;
+}
+
 /** How the children of one call are published and read. */
 export interface ChildKind {
   readonly topic: string;
@@ -162,7 +168,7 @@ export class Job<Body = unknown> extends Message {
 
   /** The option `name` of the message, or null. */
   get name(): string | null {
-    return this.#lease.row.name?.toString() ?? null;
+    return textOrNull(this.#lease.row.name);
   }
 
   /**
@@ -181,12 +187,12 @@ export class Job<Body = unknown> extends Message {
 
   /** The option `key` of the message, or null. */
   get key(): string | null {
-    return this.#lease.row.key?.toString() ?? null;
+    return textOrNull(this.#lease.row.key);
   }
 
   /** The option `tenant` of the message, or null. */
   get tenant(): string | null {
-    return this.#lease.row.tenant?.toString() ?? null;
+    return textOrNull(this.#lease.row.tenant);
   }
 
   /** The milliseconds from `publish` to this delivery, if known. */
@@ -271,7 +277,7 @@ export class Job<Body = unknown> extends Message {
     if (replayed) return replayed as Promise<T>;
     return this.callSteps(async (steps) => {
       checkFunction("a step", work);
-      return (await steps.step(text("name", name), work)) as T;
+      return (await steps.step(anyText("name", name), work)) as T;
     });
   }
 
@@ -284,7 +290,11 @@ export class Job<Body = unknown> extends Message {
     if (surplus[0] !== undefined)
       return this.#refuse("job.sleep takes only a name and a number of milliseconds");
     return this.callSteps(async (steps) => {
-      await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", timeLeft(duration)))]);
+      await steps.wait(anyText("name", name), [
+        "SLEEP",
+        name,
+        String(millis("duration", timeLeft(duration))),
+      ]);
     });
   }
 
@@ -293,7 +303,7 @@ export class Job<Body = unknown> extends Message {
     return this.callSteps(async (steps) => {
       return (await steps.wait(name, [
         "SIGNAL",
-        text("name", name),
+        anyText("name", name),
         ...timeoutWords("waitFor", options),
       ])) as T;
     });

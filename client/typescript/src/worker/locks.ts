@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { fenceWords } from "../arguments.js";
 import { DeadlockError, FencedError, lacksRoom, LockLostError, UsageError } from "../errors.js";
 import { now } from "../io/time.js";
-import { type Claim, claimOf, type LockLease, type LockTable } from "../lock-table.js";
+import { type Claim, claimOf, type LockLease, type LockTable, waitsForItself } from "../lock-table.js";
 import type { JobLockOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
 
@@ -33,6 +33,10 @@ export class JobLocks {
     this.#owner = `job-${jobId}-${randomUUID().replaceAll("-", "")}`;
     this.#source = source;
     this.#table = table;
+  }
+
+  get held(): readonly LockLease[] {
+    return this.#held;
   }
 
   get isWaiting(): boolean {
@@ -64,7 +68,7 @@ export class JobLocks {
     // A function of Node.js that has got the lock's signal wraps its reason.
     if (error instanceof Error && error.name === "AbortError") error = error.cause;
     if (!(error instanceof FencedError || error instanceof LockLostError))
-      return error instanceof DeadlockError;
+      return error instanceof DeadlockError && !waitsForItself(error);
     return this.#held.some((lease) => this.#table.lossOf(lease) !== undefined);
   }
 
@@ -85,9 +89,12 @@ export class JobLocks {
           "use the same mode in each call of job.lock",
       );
     }
-    const lease = this.#acquire(claim);
+    // A second listener on one promise would hide the outer locks.
+    const lease = this.#acquire(claim).catch((error) => {
+      this.#requested.delete(name);
+      throw error;
+    });
     this.#requested.set(name, { mode, lease });
-    lease.catch(() => this.#requested.delete(name));
     return lease;
   }
 

@@ -24,7 +24,7 @@ export class Overlap {
       if (bytes === 0 || bytes > NAME_BYTES_MAX)
         return `a name must have 1 to ${NAME_BYTES_MAX} bytes, not ${bytes}`;
       // UTF-8 changes such a name, so a later delivery would not find its entry.
-      if (Buffer.from(name).toString() !== name) return "a name must not have half of a surrogate pair";
+      if (!name.isWellFormed()) return "a name must not have half of a surrogate pair";
     }
     return undefined;
   }

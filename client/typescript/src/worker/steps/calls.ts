@@ -2,7 +2,7 @@
 //
 // A call replays its stored entry, or does its work. It never answers, but can decide the outcome.
 
-import { text } from "../../arguments.js";
+import { anyText } from "../../arguments.js";
 import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
 import { nextTurn } from "../../io/time.js";
 import { shorten, TIMED_OUT } from "../../jobs/format.js";
@@ -49,6 +49,8 @@ function isStoredFailure(stored: Stored): boolean {
 export class StepCalls implements Steps {
   /** Whether a QWAIT may have ended the delivery. */
   mayHaveWaited = false;
+  /** Awaits the function of the running step, to which the job's locks belong. */
+  stepWaiter: (() => Promise<void>) | undefined;
   readonly #lease: JobLease;
   readonly #worker: StepWorker;
   readonly #delivery: StepDelivery;
@@ -189,7 +191,7 @@ export class StepCalls implements Steps {
     given: Publication | Publication[],
     use?: TaskUse,
   ): Promise<Pick<Child, "name" | "id">[]> {
-    text("name", name);
+    anyText("name", name);
     if (Array.isArray(given) && !this.#store.isLoaded) {
       this.#admit([]);
       await this.#load("spawn");
@@ -323,7 +325,7 @@ export class StepCalls implements Steps {
     let hasReturned = false;
     this.#begunStep = name;
     try {
-      await this.#worker.hooks.aroundStep(job, name, async () => {
+      this.stepWaiter = async () => {
         this.#delivery.checkOpen();
         const value = await work();
         this.#delivery.checkOpen();
@@ -336,7 +338,8 @@ export class StepCalls implements Steps {
         if (own) this.#delivery.checkLocksOf(own);
         if (own || this.#delivery.locks?.holdsAny) await this.#store.commit(name, stored, own);
         else await this.#store.store(name, stored);
-      });
+      };
+      await this.#worker.hooks.aroundStep(job, name, this.stepWaiter);
     } catch (error) {
       if (!hasReturned) job.transaction.take();
       const verifying = this.#delivery.locks?.verify(decidingError(error));
@@ -344,7 +347,7 @@ export class StepCalls implements Steps {
       if (job.isLastAttempt && !this.#delivery.isOver) await this.#delivery.awaitStopSignal(error);
       throw this.#delivery.isOver ? error : this.#onStepError(name, error);
     } finally {
-      this.#begunStep = undefined;
+      this.#begunStep = this.stepWaiter = undefined;
       if (outer) job.transaction.putBack(outer);
       this.#delivery.locks?.release();
     }
