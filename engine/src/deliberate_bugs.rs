@@ -240,8 +240,8 @@ bugs! {
     OuterTokensIgnored,
     /// A LOCK without OWNER gets the token that its connection holds already.
     RepeatedLockGranted,
-    /// A RENEW without TTL extends each lease by the default.
-    OwnLeaseForgotten,
+    /// A request for a slot waits for the holders that have named another number of slots.
+    SlotsKeptApart,
     /// A write with a fencing token takes effect even if the token is stale.
     FenceIgnored,
 
@@ -627,8 +627,10 @@ bugs! {
     WriteNoticeMissed,
     /// GETV FILL asks every client that misses a key to compute its value, not only the first one.
     AllClientsFill,
-    /// A write that finds no key leaves the ticket of its fill valid.
+    /// A DEL leaves the ticket of a fill valid.
     TicketSurvivesDelete,
+    /// A ticket is valid although a write of its key was in progress when it was issued.
+    TicketOvertakesWrite,
     /// GETV AFTER continues to wait when its key expires.
     ExpiryWakesNoReader,
     /// LOCKINFO AFTER continues to wait when a holder leaves.

@@ -178,13 +178,13 @@ fn ready_succeeds_while_all_named_nodes_serve_clients() {
 #[test]
 fn lines_from_a_pipe_share_one_connection() {
     let cluster = Cluster::start(1);
-    let script = "SET k 'x y'\nINCR k\nLOCK mine\n\nLOCK mine\nPUB t m\nFETCH t\nGET k\n";
+    let script = "SET k 'x y'\nINCR k\nLOCK mine\n\nUNLOCK mine\nPUB t m\nFETCH t\nGET k\n";
     let output = run(&mut quorate_command(&cluster, 1, &[]), script);
     assert_eq!(output.code, Some(1), "one command fails: {output:?}");
     assert!(output.err.contains("not an integer"), "{output:?}");
     let lines: Vec<&str> = output.out.lines().collect();
     assert_eq!((lines[0], lines[lines.len() - 1]), ("OK", "x y"), "{output:?}");
-    assert_eq!(lines[1], lines[2], "the owner of a lock gets the same token again: {output:?}");
+    assert_eq!(lines[2], "1", "the connection that holds the lock releases it: {output:?}");
     assert!(lines[4].ends_with(" 1 m"), "{output:?}");
     let mut subscriber = Running::start(quorate_command(&cluster, 1, &["sub", "t"]));
     stdout(&cluster, &["pub", "t", "later"]);

@@ -87,7 +87,10 @@ fn nc_works_with_every_node() {
         nc(1, "PING\nSET greeting \"hello world\"\nGET greeting\nGET nothing\nINCR n\nLOCK db\nLOCK db\n");
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[..5], ["+PONG", "+OK", "hello world", "(nil)", "1"]);
-    assert_eq!(lines[5], lines[6], "the holder gets the same token again");
+    assert!(
+        lines[6]
+            .starts_with(&format!("-ERR this connection already holds the lock with token {};", lines[5]))
+    );
     let next = nc(2, "LOCK db\r\nquit\r\n");
     assert!(
         next.lines().next().and_then(|token| token.parse::<u64>().ok()) > lines[5].parse().ok(),

@@ -19,4 +19,5 @@ Cause: TypeAlias = Literal[
     "no_leader",
     "node_session_ended",
     "bad_syntax",
+    "fill_failed",
 ]

@@ -58,6 +58,10 @@ impl ScriptReads {
         self.compared.push((op, reply.clone()));
     }
 
+    pub(crate) fn has_read(&self, key: &Bytes) -> bool {
+        self.read.contains(key)
+    }
+
     pub(crate) fn add_write(&mut self, op: &Op) {
         let keeps_value = matches!(op, Op::Expire(_) | Op::ExpireAt(_) | Op::Persist(_));
         for key in op.writes().iter() {

@@ -187,7 +187,8 @@ impl KeyCopy {
         let reply = apply_and_log(op.clone(), |op| self.apply(op), log);
         // A command without an effect must not be committed, because each write invalidates its
         // keys. Clients that wait for a lock would wake each other without end.
-        if reply.failure().is_some() || self.versions_written_by(&op) == earlier_versions {
+        let has_effect = || self.versions_written_by(&op) != earlier_versions || self.revokes_tickets(&op);
+        if reply.failure().is_some() || !has_effect() {
             return reply;
         }
         self.depends_on_commit_time |= has_racing_deadline;
@@ -197,6 +198,13 @@ impl KeyCopy {
         }
         self.commands.push(op);
         reply
+    }
+
+    /// The deletion of a missing key revokes the ticket of its fill. But a client that tracks the
+    /// key has seen that there is nothing to delete, and waits for a value.
+    fn revokes_tickets(&self, op: &Op) -> bool {
+        let is_tracked = |key: &Bytes| self.reads.as_ref().is_some_and(|reads| reads.has_read(key));
+        matches!(op, Op::Del(_) | Op::GetDel(_)) && !op.writes().iter().all(is_tracked)
     }
 
     fn versions_written_by(&self, op: &Op) -> Vec<u64> {

@@ -52,6 +52,10 @@ impl Plan {
                 self.fault_interval_us = self.fault_interval_us.min(400_000);
             }
             Bug::DeadlockIgnored
+            | Bug::OuterLocksIgnored
+            | Bug::OuterTokensIgnored
+            | Bug::RepeatedLockGranted
+            | Bug::SlotsKeptApart
             | Bug::WaiterOvertaken
             | Bug::SlotOverbooked
             | Bug::GrantTimesForgotten
@@ -89,7 +93,9 @@ impl Plan {
             | Bug::FirstTtlWins => self.focus_on_long_work(false),
             Bug::SessionEndIsFailure => self.focus_on_long_work(true),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
-            Bug::ValuesNotCompared => self.only_profile = Some(Profile::Keys),
+            Bug::ValuesNotCompared | Bug::TicketSurvivesDelete | Bug::TicketOvertakesWrite => {
+                self.only_profile = Some(Profile::Keys)
+            }
             Bug::PublishOvertakesWrites | Bug::InterruptedMessageRepeated => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),
             Bug::CloseOvertakesRequests => self.focus_on_disconnects(1),

@@ -2,7 +2,7 @@
 
 use quorate_engine::deliberate_bugs::Bug;
 
-use crate::check::deletions;
+use crate::check::{deletions, lock_rules};
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
@@ -84,10 +84,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::LostLockUnreported => Property("lost locks are reported"),
         Bug::PassingCommandWaits => Property("UNLOCK passes waiting commands"),
         Bug::DeadlockIgnored => Property("deadlock"),
-        Bug::OuterLocksIgnored
-        | Bug::OuterTokensIgnored
-        | Bug::RepeatedLockGranted
-        | Bug::OwnLeaseForgotten => Property("rules of locks"),
+        Bug::OuterLocksIgnored | Bug::OuterTokensIgnored | Bug::RepeatedLockGranted | Bug::SlotsKeptApart => {
+            Property(lock_rules::PROPERTY)
+        }
         Bug::FenceIgnored => Property("fenced writes"),
         Bug::FlushCrossesDatabases
         | Bug::DurableKeysEvicted
@@ -154,7 +153,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::InvalidationPushMissed
         | Bug::CachedReplyUnchecked
         | Bug::OwnWriteAssumedDone => Property("cached values are current"),
-        Bug::TicketSurvivesDelete => Property("no stale fill is stored"),
+        Bug::TicketSurvivesDelete | Bug::TicketOvertakesWrite => Property("no stale fill is stored"),
         Bug::AllClientsFill => Property("one client fills a key at a time"),
         Bug::ExpiryWakesNoReader | Bug::ReleaseWakesNoReader => Property("a waiting read misses no change"),
         Bug::DeleteCrossesDatabases

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quorate_engine::command_batch::Logged;
 use quorate_protocol::id::{ClientId, Index, LogPos, NodeId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
-use quorate_protocol::op::{Commands, Multi, Nack, Op};
+use quorate_protocol::op::{Commands, FillV, Multi, Nack, Op, When};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -354,6 +354,15 @@ impl History {
     }
 }
 
+/// Returns the request and its `lead`, if a reply to GETV FILL has made its client the filler.
+#[must_use]
+pub fn lead_of(record: &Record) -> Option<(&FillV, u64)> {
+    let (Op::FillV(fill) | Op::FillWithTicket(fill)) = &record.op else { return None };
+    let Reply::Array(fields) = record.reply()? else { return None };
+    let [.., Reply::Int(lead @ 1..)] = &fields[..] else { return None };
+    Some((fill, lead.cast_unsigned()))
+}
+
 /// Returns the commands of a transaction. For any other operation, returns the operation itself.
 #[must_use]
 pub fn commands_of(op: &Op) -> &[Op] {
@@ -366,6 +375,10 @@ fn is_part_of(asked: &Op, logged: &Op) -> bool {
     match (asked, logged) {
         (Op::Del(all), Op::Del(share)) => share.iter().all(|key| all.contains(key)),
         (Op::MSet(all), Op::MSet(share)) => share.pairs.iter().all(|pair| all.pairs.contains(pair)),
+        // The leader logs what it has decided about the ticket.
+        (Op::Set(asked), Op::Set(logged)) if matches!(asked.when, When::Ticket(_)) => {
+            asked.key == logged.key && (asked.value == logged.value || asked.when == logged.when)
+        }
         // The leader adds this field.
         (Op::Nack(asked), Op::Nack(logged)) => {
             **logged == Nack { returns_max: logged.returns_max, ..Nack::clone(asked) }

@@ -37,6 +37,7 @@ transcripts! {
     dead_letters
     failovers
     fencing_tokens
+    fills
     hashes
     history
     inbox
@@ -46,6 +47,7 @@ transcripts! {
     live_messages
     locks
     names
+    nested_locks
     prefixes
     queues
     rate_limits

@@ -272,7 +272,7 @@ impl Admission {
         if let Some(op) = write.logged.work.op() {
             self.jobs.note_accepted(cx, op);
         }
-        down.fills.check_write(&mut write.logged, cx.config.bug);
+        down.fills.check_write(&mut write.logged);
         let (weight, forecast) = weights::of_write(&write.logged.work, cx.applied, &self.pending_values);
         if let (Some(op), Some(forecast)) = (write.logged.work.op(), forecast) {
             self.pending_values.note(op, forecast);

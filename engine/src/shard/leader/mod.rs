@@ -153,7 +153,7 @@ impl Leader {
             direct_weight: 0,
             waiting_reads: WaitingReads::new(config.bug),
             rate_limits: RateLimits::default(),
-            fills: Fills::default(),
+            fills: Fills::new(config.bug),
             invalidations: Invalidations::new(config, term),
             written_grant: None,
             transfer: LeadershipTransfer::new(now),
@@ -467,7 +467,7 @@ impl Leader {
                 continue;
             }
             let (fills, mut turn) = self.fills_with_turn(cx.now, applied, cx.output);
-            if fills.take_if_missing(&read, cx.config.bug, &mut turn)
+            if fills.take_if_missing(&read, &mut turn)
                 || self.waiting_reads.take_confirmed(cx, time_ms, &read)
             {
                 continue;

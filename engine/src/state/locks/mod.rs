@@ -5,8 +5,8 @@
 //! `deadlock.rs` refuses a request that would wait forever.
 //!
 //! Invariants:
-//! - All holders of a lock have the same mode: exclusive, shared, or semaphore. There is at most one
-//!   exclusive holder, and a request for one of n slots is granted only beside fewer than n
+//! - All holders of a lock have the same mode: exclusive, shared, or semaphore. There is at most
+//!   one exclusive holder, and a request for one of n slots is granted only beside fewer than n
 //!   holders. Every grant asserts this, in release builds too.
 //! - Every grant gets a higher fencing token than all earlier grants of any lock in the shard. All
 //!   locks share one counter for tokens, so nothing is stored for free locks.
@@ -356,9 +356,7 @@ impl Locks {
     pub fn renew(&mut self, ctx: &Ctx, requester: &Requester, op: Renew, out: &mut Outcomes) {
         match self.requested_hold(requester, op.owner.as_ref(), &Name::from(&op.name), op.token) {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
-                let own_ttl =
-                    if self.bug.is(Bug::OwnLeaseForgotten) { hold.owner.default_ttl() } else { hold.ttl() };
-                let ttl = if op.ttl == 0 { own_ttl } else { op.ttl };
+                let ttl = if op.ttl == 0 { hold.ttl() } else { op.ttl };
                 let mut deadline = hold.owner.lease_end(ctx.time, ttl);
                 // KEEPALIVE may have given the lock more time than its own lease.
                 if op.ttl == 0 && ctx.level.has(LevelChange::OwnLeasesRenewed) {

@@ -27,6 +27,7 @@ impl Standing {
         if bug.is(Bug::SlotOverbooked) && matches!(self.mode, Some(LockMode::Slots(_))) {
             others = others.saturating_sub(1);
         }
+        let level = if bug.is(Bug::SlotsKeptApart) { FeatureLevel::FLOOR } else { level };
         admits(mode, others, self.mode, level) || bug.is(Bug::DoubleGrant)
     }
 

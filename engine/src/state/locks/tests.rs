@@ -70,35 +70,33 @@ impl Locks {
     /// The deadlocked owners, found by a simple but slow simulation of all owners. The real search
     /// must find the same owners.
     fn deadlocked(&self) -> BTreeSet<Owner> {
-        let mut holds: Vec<(Name, Owner, LockMode)> = self
-            .holds
-            .iter()
-            .map(|((name, _), hold)| (name.clone(), hold.owner.clone(), hold.terms.mode))
-            .collect();
-        let mut waits: Vec<(Name, Owner, LockMode)> = self
-            .waits
-            .iter()
-            .map(|((name, _), wait)| (name.clone(), wait.owner.clone(), wait.mode))
-            .collect();
+        let mut holds: Vec<(Key, &Owner, LockMode)> =
+            self.holds.iter().map(|(key, hold)| (key.clone(), &hold.owner, hold.terms.mode)).collect();
+        let mut waits: Vec<(&Name, &LockWait)> =
+            self.waits.iter().map(|((name, _), wait)| (name, wait)).collect();
         loop {
-            let waiting: BTreeSet<Owner> = waits.iter().map(|(_, owner, _)| owner.clone()).collect();
-            holds.retain(|(_, owner, _)| waiting.contains(owner));
+            holds.retain(|(key, owner, _)| {
+                waits.iter().any(|(_, wait)| wait.owner == **owner || wait.within.contains(key))
+            });
             let free = |at: usize| {
-                let (name, owner, mode) = &waits[at];
-                let others: Vec<_> = holds.iter().filter(|(n, o, _)| n == name && o != owner).collect();
-                let ahead = waits[..at].iter().all(|(n, o, _)| n != name || o == owner);
-                ahead
+                let (name, wait) = waits[at];
+                let others: Vec<_> =
+                    holds.iter().filter(|(key, o, _)| key.0 == *name && **o != wait.owner).collect();
+                let is_first = waits[..at].iter().all(|(other, _)| *other != name);
+                is_first
                     && admits(
-                        *mode,
+                        wait.mode,
                         others.len(),
                         others.first().map(|(.., mode)| *mode),
                         FeatureLevel::NEWEST,
                     )
             };
-            let Some(at) = (0..waits.len()).find(|&at| free(at)) else { return waiting };
-            let (name, owner, mode) = waits.remove(at);
-            holds.retain(|(n, o, _)| (n, o) != (&name, &owner));
-            holds.push((name, owner, mode));
+            let Some(at) = (0..waits.len()).find(|&at| free(at)) else {
+                return waits.iter().map(|(_, wait)| wait.owner.clone()).collect();
+            };
+            let (name, wait) = waits.remove(at);
+            holds.retain(|(key, owner, _)| (&key.0, *owner) != (name, &wait.owner));
+            holds.push(((name.clone(), 0), &wait.owner, wait.mode));
         }
     }
 }
@@ -106,7 +104,7 @@ impl Locks {
 impl Locks {
     /// Asserts that a request was rightly refused because of a deadlock: adds the request, and
     /// checks that its owner is then deadlocked.
-    fn assert_deadlocks(&mut self, owner: &str, name: &str, mode: LockMode) {
+    fn assert_deadlocks(&mut self, owner: &str, name: &str, mode: LockMode, within: Vec<Key>) {
         let owner = named(owner);
         let name = Name::from(name.as_bytes());
         let position =
@@ -114,7 +112,7 @@ impl Locks {
         let requester = Requester { conn: conn(99), request: 1, client: None };
         let wait = LockWait {
             standby: false,
-            within: Vec::new(),
+            within,
             owner: owner.clone(),
             requester,
             mode,
@@ -281,7 +279,7 @@ fn a_connection_holds_a_lock_as_long_as_it_lives() {
     assert_eq!(l.state.next_deadline(), None, "the lease has no deadline");
     l.advance(DURATION_MAX + 1);
     assert!(l.send(2, "LOCKINFO db").contains("ttl: -1"));
-    assert_eq!(l.send(1, "LOCK db"), token, "the connection still holds the lock");
+    assert!(l.send(1, "LOCK db").contains(&alloc::format!("already holds the lock with token {token};")));
     assert_eq!(l.send(1, "RENEW db TTL 1000"), "1000");
     l.advance(1001);
     assert_ne!(l.send(2, "LOCK db"), "(nil)", "the renewed lease had a deadline");
@@ -341,12 +339,20 @@ fn random_commands_keep_every_invariant() {
                     // `assert_deadlocks` adds the request as the newest one, so it cannot check
                     // this case.
                     let is_retry = l.state.find_wait(&named(&owner), &lock.as_bytes().into()).is_some();
-                    let reply =
-                        l.send(client, &alloc::format!("LOCK {lock} OWNER {owner} TTL 150{wait}{option}"));
+                    let is_outer = |(_, hold): &(&Key, &Hold)| {
+                        seed % 3 > 0 && random.below(5) == 0 && !is_over(hold.deadline, l.ctx.time)
+                    };
+                    let within = l.state.holds.iter().filter(is_outer).take(3);
+                    let within: Vec<Key> = within.map(|(key, _)| key.clone()).collect();
+                    let mut command = alloc::format!("LOCK {lock} OWNER {owner} TTL 150{wait}{option}");
+                    for (outer, token) in &within {
+                        command = alloc::format!("{command} WITHIN {} {token}", outer.escape_ascii());
+                    }
+                    let reply = l.send(client, &command);
                     if reply.starts_with("-DEADLOCK") {
                         refused += 1;
                         if !is_retry {
-                            l.state.assert_deadlocks(&owner, &lock, mode);
+                            l.state.assert_deadlocks(&owner, &lock, mode, within);
                         }
                     }
                 }

@@ -1,6 +1,7 @@
 //! Tests that expired state is removed in bounded steps, and completely in the end.
 
 use alloc::format;
+use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, LogPos, NodeId, SessionId};
 use quorate_protocol::op::{Expiry, Fetch, Lock, LockMode, Op, Pub, Set, Unlock, When};

@@ -63,6 +63,32 @@ fn no_restore_repeats_a_number_of_an_earlier_one() {
 }
 
 #[test]
+fn no_ticket_of_a_fill_is_valid_after_a_restore() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("backup");
+    let take_ticket = |cluster: &Cluster| {
+        let reply = cluster.client(1).ask_all("GETV price FILL 60000 TICKET");
+        number(reply.split_whitespace().last().expect("GETV returns the ticket"))
+    };
+    let old = Cluster::start(1);
+    assert_eq!(save(&old, 1, &file).code, Some(0));
+    let (mut new, mut earlier) = (Cluster::plan(1), vec![take_ticket(&old)]);
+    for _ in 0..2 {
+        assert_eq!(restore(&file, &new, 1, &[]).code, Some(0));
+        new.spawn_all();
+        let (ticket, mut client) = (take_ticket(&new), new.client(1));
+        for old in &earlier {
+            assert!(*old < ticket && ticket < 1 << 53, "{earlier:?}, then {ticket}");
+            assert_eq!(client.ask(&format!("SET price old TICKET {old}")), "(nil)");
+        }
+        assert_eq!(client.ask(&format!("SET price new TICKET {ticket}")), "+OK");
+        earlier.push(ticket);
+        new.kill(1);
+        fs::remove_dir_all(new.data_dir(1)).expect("the directory can be removed");
+    }
+}
+
+#[test]
 fn check_shows_what_a_backup_holds_and_finds_its_damage() {
     let scratch = Scratch::new();
     let file = scratch.path().join("backup");

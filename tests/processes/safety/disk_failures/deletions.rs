@@ -62,7 +62,7 @@ fn consumers_and_purge_empty_a_disk_that_messages_have_filled() {
     assert!(status.contains("refuses writes: the disk of node 1 is full"), "{status}");
     assert!(client.ask_all("FETCH small").contains(&id));
     assert_eq!(client.ask(&format!("ACK small {id}")), "1");
-    assert_eq!(client.ask("RENEW held OWNER me"), "30000");
+    assert_eq!(client.ask("RENEW held OWNER me"), "600000");
     assert_eq!(client.ask(&format!("UNLOCK held TOKEN {token}")), "1");
     assert_eq!(client.ask("QDEL small"), "0");
     assert!(save_backup(&cluster) > 50 << 20);

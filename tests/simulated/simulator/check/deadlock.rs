@@ -27,15 +27,15 @@ pub fn check(history: &History, holds: &[Hold<'_>], ends: &BTreeMap<u64, u64>, s
 }
 
 /// Checks the cycle that a `-DEADLOCK` reply names, for example `a:L1 -> b:L2 -> a`: owner `a`
-/// waits for lock `L1`, which `b` holds. For each named owner, there must be a LOCK request that
-/// can wait. That request must not have ended before the client sent the request that got
-/// `-DEADLOCK`.
+/// waits for lock `L1`, which `b` holds or has named with WITHIN. For each named owner, there must
+/// be a LOCK request that can wait. That request must not have ended before the client sent the
+/// request that got `-DEADLOCK`.
 fn check_witness(history: &History, refused: &Record, text: &str) -> CheckResult {
     let invalid = |why: &str| Err(format!("{}: {why}", refused.describe()));
     let mut edges: Vec<&str> = text.split(" -> ").collect();
     let Some(last) = edges.pop() else { return invalid("the text contains no cycle") };
     let parsed: Option<Vec<(&str, &str)>> = edges.iter().map(|edge| edge.rsplit_once(':')).collect();
-    let Some(parsed) = parsed.filter(|edges| edges.len() >= 2) else {
+    let Some(parsed) = parsed.filter(|edges| !edges.is_empty()) else {
         return invalid("the text contains no cycle");
     };
     if parsed[0].0 != last {
@@ -59,7 +59,13 @@ fn check_witness(history: &History, refused: &Record, text: &str) -> CheckResult
         if !requests(waiter).into_iter().any(waits) {
             return invalid(&format!("{waiter} was not waiting for {name}"));
         }
-        if requests(next).iter().all(|record| matches!(record.outcome, Outcome::Refused(_))) {
+        let is_within = |record: &Record| {
+            matches!(&record.op, Op::Lock(op) if op.owner.as_deref() == Some(next.as_bytes())
+                && op.within.iter().any(|outer| outer.lock == *name))
+        };
+        if requests(next).iter().all(|record| matches!(record.outcome, Outcome::Refused(_)))
+            && !history.records().iter().any(is_within)
+        {
             return invalid(&format!("{next} never requested {name}"));
         }
     }

@@ -6,6 +6,8 @@
 //! client lost its connection, or the first client's node lost its connection to another node
 //! (docs/reference/commands/keys.md).
 //!
+//! A value is not stored with a ticket that a DEL has revoked.
+//!
 //! Subtlety: the shard chose each client at an unknown time between the client's request and the
 //! reply. So the check compares two clients only if both requests and both replies lie within the
 //! fill time. The check skips periods in which the shard changed its leader, because a new leader
@@ -15,12 +17,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::op::Op;
+use quorate_protocol::op::{Op, Set, When};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
 use crate::clock::ClockRates;
-use crate::history::{History, Record};
+use crate::history::{History, Place, Record, lead_of};
 
 /// Events after which the shard may ask another client to fill a missing key, that is, to write its
 /// value.
@@ -39,6 +41,35 @@ impl Ends<'_> {
     }
 }
 
+/// Checks that no SET with TICKET has stored its value after a DEL or a flush that took effect when
+/// its client had the ticket already.
+pub fn check_tickets(history: &History) -> CheckResult {
+    for set in history.records() {
+        let Op::Set(Set { key, when: When::Ticket(ticket), .. }) = &set.op else { continue };
+        let is_stored = |place: &&Place| {
+            history.logged_replies.get(&(place.shard, place.pos)).is_some_and(|it| it.reply == Reply::OK)
+        };
+        let Some(stored) = set.places.iter().find(is_stored) else { continue };
+        let has_ticket = |record: &&Record| {
+            record.client == set.client
+                && record.ended <= set.invoked
+                && lead_of(record).is_some_and(|(fill, lead)| (&fill.key, lead) == (key, *ticket))
+        };
+        let issued = history.records().iter().filter(has_ticket).map(|record| record.ended).max();
+        let issued = issued.ok_or_else(|| format!("{} has no ticket of its client", set.describe()))?;
+        let is_between =
+            |place: &Place| place.shard == stored.shard && place.time > issued && place.pos < stored.pos;
+        let revokes = |record: &&Record| {
+            let deletes = record.op.writes_all() || matches!(&record.op, Op::Del(keys) if keys.contains(key));
+            deletes && record.places.iter().any(is_between)
+        };
+        if let Some(delete) = history.records().iter().find(revokes) {
+            return Err(format!("{} has stored its value after {}", set.describe(), delete.describe()));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that no two clients were asked to fill the same key (to write its missing value) at the
 /// same time.
 pub fn check(
@@ -52,9 +83,7 @@ pub fn check(
     for record in history.records().iter().chain(&history.evictions) {
         let times = record.places.iter().map(|place| place.time);
         record.op.keys().into_iter().for_each(|key| writes.entry(key).or_default().extend(times.clone()));
-        if let (Op::FillV(fill), Some(Reply::Array(fields))) = (&record.op, record.reply())
-            && fields.last() == Some(&Reply::Int(1))
-        {
+        if let Some((fill, _)) = lead_of(record) {
             leads.entry(&fill.key).or_default().push((record, fill.ms));
         }
     }

@@ -90,7 +90,7 @@ fn keys_of(op: &Op) -> Vec<&Bytes> {
         Op::Get(key) => vec![key],
         Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) => vec![&set.key],
         Op::Incr(incr) => vec![&incr.key],
-        Op::FillV(fill) => vec![&fill.key],
+        Op::FillV(fill) | Op::FillWithTicket(fill) => vec![&fill.key],
         Op::Reserve(reserve) => reserve.keys.iter().collect(),
         Op::Expire(expire) => vec![&expire.key],
         Op::GetEx(get) => vec![&get.key],
@@ -363,7 +363,9 @@ fn effect_of(
     let current = || cell.cloned();
     match op {
         Op::Get(_) => fits(value()).then(current),
-        Op::FillV(_) => actual.is_none_or(|actual| is_possible_fill_reply(actual, cell)).then(current),
+        Op::FillV(_) | Op::FillWithTicket(_) => {
+            actual.is_none_or(|actual| is_possible_fill_reply(actual, cell)).then(current)
+        }
         Op::Reserve(reserve) => {
             let at = 3 * reserve.keys.iter().position(|read| read == key)?;
             let Some(Reply::Array(replies)) = actual else { return actual.is_none().then(current) };
@@ -382,7 +384,9 @@ fn effect_of(
         }
         Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) => {
             debug_assert_eq!(set.key, *key, "steps are sorted by key");
-            let holds = holds(&set.when, cell);
+            // A change of the leader revokes a ticket, so nil is always possible.
+            let is_revoked = matches!(set.when, When::Ticket(_)) && actual == Some(&Reply::Nil);
+            let holds = holds(&set.when, cell) && !is_revoked;
             let otherwise = if holds { Reply::OK } else { Reply::Nil };
             let expected = if set.get { value() } else { otherwise };
             let has_deadline = set.expiry == Expiry::Keep && has_deadline;
@@ -421,7 +425,7 @@ fn effect_of(
 fn holds(when: &When, cell: Option<&Cell>) -> bool {
     match when {
         When::Always => true,
-        When::Absent | When::Version(0) => cell.is_none(),
+        When::Absent | When::Version(0) | When::Ticket(_) => cell.is_none(),
         When::Present => cell.is_some(),
         When::Version(version) => cell.is_some_and(|cell| cell.versions.contains(version)),
         When::Equal(value) => cell.is_some_and(|cell| cell.value == **value),

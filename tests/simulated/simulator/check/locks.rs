@@ -12,6 +12,7 @@
 //! for a time that is a little shorter than its TTL: TTL / (1 + drift), counted from the request.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 use bytes::Bytes;
 use quorate_protocol::id::ShardId;
@@ -120,12 +121,16 @@ pub fn exclusion(holds: &[Hold<'_>]) -> CheckResult {
         let others = others.filter(|other| other.name == newest.name && other.owner != newest.owner);
         let mut owners: BTreeMap<&Owner, &Hold<'_>> = BTreeMap::new();
         owners.extend(others.map(|other| (&other.owner, other)));
-        let max = match newest.mode {
+        // Holders may name different numbers of slots. That of the last grant counts.
+        let last = owners.values().copied().chain([newest]).max_by_key(|hold| hold.token).unwrap_or(newest);
+        let max = match last.mode {
             LockMode::Exclusive => 1,
             LockMode::Shared => usize::MAX,
             LockMode::Slots(count) => count as usize,
         };
-        let conflict = owners.values().find(|other| other.mode != newest.mode || owners.len() >= max);
+        let conflict = owners
+            .values()
+            .find(|other| discriminant(&other.mode) != discriminant(&newest.mode) || owners.len() >= max);
         if let Some(other) = conflict {
             return Err(format!(
                 "{} owners held {} at the same time, at {:.6} s, among them: {}; and {}",

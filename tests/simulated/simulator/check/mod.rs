@@ -19,6 +19,7 @@ pub mod leader_leases;
 pub mod linearizable_keys;
 pub mod live_messages;
 pub mod lock_ages;
+pub mod lock_rules;
 pub mod locks;
 pub mod lost_locks;
 pub mod message_leases;
@@ -100,6 +101,7 @@ pub struct Checks {
     leases: leader_leases::Leases,
     log: raft_log::Logs,
     replays: BTreeMap<ShardId, LogReplay>,
+    lock_rules: BTreeMap<ShardId, lock_rules::LockRules>,
     /// Empty without `Plan::deletions`.
     deletions: BTreeMap<ShardId, deletions::Deletions>,
     /// The ways in which data has gone in this run.
@@ -139,6 +141,7 @@ impl Checks {
             leases: leader_leases::Leases::default(),
             log: raft_log::Logs::new(nodes, plan.voters().collect()),
             replays: (0..plan.shards).map(ShardId).map(replay).collect(),
+            lock_rules: BTreeMap::new(),
             deletions: (0..plan.shards)
                 .filter(|_| plan.deletions)
                 .map(|id| (ShardId(id), deletions::Deletions::new(plan.shards)))
@@ -287,6 +290,10 @@ impl Checks {
             if let Some(deletions) = self.deletions.get_mut(&shard).filter(|_| verdict.is_ok()) {
                 verdict = deletions.check(&step, &mut self.deletion_paths);
             }
+            if verdict.is_ok() {
+                let rules = self.lock_rules.entry(shard).or_default();
+                verdict = rules.check(&step).map_err(|why| (lock_rules::PROPERTY, why));
+            }
             self.turn_sizes.observe(&step);
             let (pos, stamp) = (step.ctx.at, step.lease_time());
             if let Some(logged) = step.command {
@@ -354,6 +361,7 @@ impl Checks {
                 "one client fills a key at a time",
                 getv_fill::check(history, &ends, &self.leaders.changes, home).into(),
             ),
+            ("no stale fill is stored", getv_fill::check_tickets(history).into()),
             ("expiry", key_expiry::check(history, auditor).into()),
             ("lock exclusion", locks::exclusion(&holds).into()),
             ("rising tokens", locks::tokens(history, shards).into()),

@@ -142,7 +142,11 @@ pub(super) fn restart(cluster: &mut Cluster) -> CheckResult {
         cluster.world.nodes[failing].engine.as_ref().is_some_and(|engine| engine.reported_level().is_some())
     })?;
     let mut connection = cluster.connect(failing);
-    while cluster.send(&mut connection, &format!("LOCK {successor}"))?.failure().is_some() {}
+    // After -INDOUBT, the connection may hold the lock already.
+    let line = format!("LOCK {successor}");
+    while cluster.send(&mut connection, &line)?.failure().is_some_and(|it| !it.text.contains("already holds"))
+    {
+    }
     cluster.run_for(3 * REPORT_US)?;
     for worker in workers {
         if worker.held(cluster, other)? > 0 {

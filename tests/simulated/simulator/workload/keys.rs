@@ -115,7 +115,8 @@ pub(super) fn next_expiring_op(rng: &mut Rng, history: &History) -> Op {
 
 fn next_fill(rng: &mut Rng) -> Op {
     let key = name("rf", rng.below(FILLED));
-    Op::FillV(FillV { key, ms: 50 + rng.below(1000) })
+    let fill = FillV { key, ms: 50 + rng.below(1000) };
+    if fill.ms.is_multiple_of(3) { Op::FillV(fill) } else { Op::FillWithTicket(fill) }
 }
 
 fn next_pair_op(rng: &mut Rng, history: &History) -> Op {

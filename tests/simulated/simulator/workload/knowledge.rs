@@ -1,12 +1,12 @@
 //! What a client has learned from its replies. It chooses its next operation by this knowledge.
 
 use bytes::Bytes;
-use quorate_protocol::op::{LockMode, Op, Pub};
+use quorate_protocol::op::{LockMode, Op, Pub, When};
 use quorate_protocol::reply::Reply;
 
 use super::names::{JOBS, ORDERED, TURNS, WORK_LOCK};
 use super::redrives::Round;
-use crate::history::{Record, message_of};
+use crate::history::{Record, lead_of, message_of};
 
 /// A delivery: the consumer group (`None` for the default group), the message ID, and the number of
 /// the delivery (the attempt).
@@ -45,7 +45,8 @@ pub struct Knowledge {
     pub pushes: Vec<(Bytes, u64, u32)>,
     pub published: Vec<Pub>,
     /// Missing keys that the client must write, because a reply to GETV FILL has asked it to do so.
-    pub keys_to_fill: Vec<Bytes>,
+    /// Each has the condition for its SET.
+    pub keys_to_fill: Vec<(Bytes, When)>,
     /// Jobs that the client has fetched and not completed: message ID, attempt, body.
     pub jobs: Vec<(u64, u32, Bytes)>,
     /// Transactions that complete jobs and have no reply yet. The client may send them again,
@@ -70,8 +71,11 @@ impl Knowledge {
                     (held.token, held.mode) = (u64::try_from(token).unwrap_or(0), LockMode::Shared);
                 }
             }
-            (Op::FillV(fill), Reply::Array(fields)) if fields.last() == Some(&Reply::Int(1)) => {
-                self.keys_to_fill.push(fill.key);
+            (Op::FillV(fill), _) => {
+                self.keys_to_fill.extend(lead_of(record).map(|_| (fill.key, When::Version(0))))
+            }
+            (Op::FillWithTicket(fill), _) => {
+                self.keys_to_fill.extend(lead_of(record).map(|(_, ticket)| (fill.key, When::Ticket(ticket))));
             }
             (Op::Renew(renew), Reply::Nil) => {
                 self.held.retain(|held| (&held.name, &held.owner) != (&renew.name, &renew.owner));

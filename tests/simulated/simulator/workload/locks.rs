@@ -79,9 +79,17 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, locking
     let mode = match rng.below(10) {
         0..=4 => LockMode::Exclusive,
         5 | 6 => LockMode::Shared,
-        _ => LockMode::Slots(2),
+        _ => LockMode::Slots(if locking.client.is_multiple_of(3) { 3 } else { 2 }),
     };
     let notify = rng.chance(300);
+    if !knowledge.held.is_empty() && rng.chance(400) {
+        // As in a library, a nested lock has its own owner. The outer ones may be lost by now.
+        let outer = knowledge.held.iter().rev().take(3);
+        let within = outer.map(|held| Fence { lock: held.name.clone(), token: held.token }).collect();
+        let owner = Some(format!("n{}.{id}", locking.client).into());
+        let (ttl, wait) = (1000 + id % 900, 300 + rng.below(2000));
+        return Op::Lock(Lock { name, mode, owner, ttl, wait, notify, standby: false, within });
+    }
     let owned_by_connection_permille = if locking.has_disconnects { 600 } else { 250 };
     if owner.is_none() && rng.chance(owned_by_connection_permille) {
         // This lock belongs to the connection. Its lease is longer than the run, so if the end

@@ -24,7 +24,7 @@ pub mod redrives;
 mod turns;
 
 use quorate_harness::rng::Rng;
-use quorate_protocol::op::{Expiry, Op, Set, When};
+use quorate_protocol::op::{Expiry, Op, Set};
 
 use crate::history::History;
 use knowledge::Knowledge;
@@ -47,9 +47,9 @@ pub fn next_op(
     };
     if matches!(profile, Profile::Keys | Profile::Readers)
         && rng.chance(600)
-        && let Some(key) = knowledge.keys_to_fill.pop()
+        && let Some((key, when)) = knowledge.keys_to_fill.pop()
     {
-        let (value, when) = (name("v", id), When::Version(0));
+        let value = name("v", id);
         return Some(Op::Set(Set { key, value, when, expiry: Expiry::Never, get: false }));
     }
     Some(match profile {

@@ -166,7 +166,7 @@ fn short_commands(limit: &Limit) -> String {
 fn locks(limit: &Limit) -> String {
     let cluster = start(limit, &[]);
     let count = fill(cluster.address(1), 1000, |n| format!("LOCK {n:0100} OWNER {n} TTL 3600000"));
-    assert_eq!(cluster.client(1).ask(&format!("RENEW {:0100} OWNER 0", 0)), "30000");
+    assert_eq!(cluster.client(1).ask(&format!("RENEW {:0100} OWNER 0", 0)), "3600000");
     free(&cluster, (0..count / 2).map(|n| format!("UNLOCK {n:0100} OWNER {n}")));
     format!("{count} locks")
 }

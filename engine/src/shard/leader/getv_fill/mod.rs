@@ -133,6 +133,7 @@ pub(in crate::shard) struct Fills {
     /// What `keys` count toward `FILLS_MAX`.
     key_units: usize,
     tickets: Tickets,
+    bug: ActiveBug,
     /// The number of waiting requests that were examined to remove closed connections. A test
     /// checks that each one is examined only once.
     #[cfg(test)]
@@ -140,13 +141,17 @@ pub(in crate::shard) struct Fills {
 }
 
 impl Fills {
+    pub(super) fn new(bug: ActiveBug) -> Self {
+        Self { bug, ..Self::default() }
+    }
+
     /// Returns the number of keys that are being filled, and the number of their waiters.
     pub(in crate::shard) fn counts(&self) -> [usize; 2] {
         [self.keys.len(), self.waiting]
     }
 
     /// If the read is a GETV FILL for a missing key, responds to it and returns true.
-    pub(super) fn take_if_missing(&mut self, read: &Read, bug: ActiveBug, turn: &mut Turn<'_>) -> bool {
+    pub(super) fn take_if_missing(&mut self, read: &Read, turn: &mut Turn<'_>) -> bool {
         let Work::Op(op @ (Op::FillV(FillV { key, ms }) | Op::FillWithTicket(FillV { key, ms }))) =
             &*read.work
         else {
@@ -158,7 +163,7 @@ impl Fills {
         let (time_us, wants_ticket) = (ms.saturating_mul(1000), matches!(op, Op::FillWithTicket(_)));
         let caller = Caller { requester: read.requester, attempt: read.attempt, time_us, wants_ticket };
         match self.assign_role(turn.now, key, caller) {
-            _ if bug.is(Bug::AllClientsFill) => self.send_filler_role(key, &caller, turn),
+            _ if self.bug.is(Bug::AllClientsFill) => self.send_filler_role(key, &caller, turn),
             FillRole::Filler => self.send_filler_role(key, &caller, turn),
             FillRole::FillWaiter => turn.output.answer(&read.requester, Response::Waits, None),
             FillRole::Busy => {
@@ -172,7 +177,8 @@ impl Fills {
     fn send_filler_role(&mut self, key: &Bytes, caller: &Caller, turn: &mut Turn<'_>) {
         let mut lead = 1;
         if caller.wants_ticket {
-            lead = self.tickets.issue(key, turn.applied, !turn.invalidations.is_open(key));
+            let is_open = turn.invalidations.is_open(key) || self.bug.is(Bug::TicketOvertakesWrite);
+            lead = self.tickets.issue(key, turn.applied, !is_open);
             if let Some(fill) = self.keys.get_mut(key) {
                 fill.ticket = Some(lead);
             }
@@ -183,12 +189,12 @@ impl Fills {
 
     /// Called when a write gets its place in the order of the log. Checks its ticket, if it has
     /// one, and revokes the tickets of the keys that it may change.
-    pub(super) fn check_write(&mut self, write: &mut Logged<SharedWork>, bug: ActiveBug) {
+    pub(super) fn check_write(&mut self, write: &mut Logged<SharedWork>) {
         if let Some(Op::Set(Set { key, when: When::Ticket(ticket), .. })) = write.work.op() {
             if let Some(fill) = self.keys.get_mut(key).filter(|fill| fill.ticket == Some(*ticket)) {
                 fill.last_set = Some(RequestKey::from(&write.requester));
             }
-            // A refused SET revokes nothing. Otherwise late fillers could refuse each other forever.
+            // A refused SET revokes nothing. Late fillers could refuse each other forever.
             let is_valid = self.tickets.is_valid(key, *ticket);
             if is_valid {
                 self.tickets.revoke(key);
@@ -198,7 +204,7 @@ impl Fills {
                 Work::Op(Op::Set(set)) => set.value = Bytes::new(),
                 _ => {}
             });
-        } else if !self.tickets.is_empty() && !bug.is(Bug::TicketSurvivesDelete) {
+        } else if !self.tickets.is_empty() && !self.bug.is(Bug::TicketSurvivesDelete) {
             if write.work.summary().writes_all {
                 self.tickets.revoke_all();
             }
