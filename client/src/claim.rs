@@ -1,12 +1,11 @@
-//! Acquires and keeps a lock for an owner whose name only this client knows: a candidate, a member
-//! or a job.
+//! Acquires and keeps a lock for an owner that makes no other request for it meanwhile: a caller of
+//! `Client::lock`, a candidate, a member or a job.
 //!
 //! Invariants:
 //! - A claim that ends without a `KeptLock` leaves no waiter and no holder behind.
-//! - A waiter stays for about half a lease after its last request. So one whose process is frozen
-//!   is gone before the lease of a frozen holder ends.
+//! - A waiter of `Claim::wait` stays for about half a lease after its last request. So one whose
+//!   process is frozen is gone before the lease of a frozen holder ends.
 
-use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -20,9 +19,12 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::flag;
 use crate::client::Client;
 use crate::clock::now;
+use crate::decode::{number, optional};
 use crate::error::Error;
+use crate::held_lock::HeldLock;
 use crate::kept_lock::KeptLock;
-use crate::locks::Lock;
+use crate::lease_renewal::Lease;
+use crate::locks::{Lock, random_digits};
 use crate::transport::{RetryPolicy, is_temporary};
 
 const WAIT_MIN: Duration = Duration::from_secs(1);
@@ -37,18 +39,11 @@ pub(crate) fn job_owner(id: u64) -> Bytes {
     format!("job-{id}-{}", random_digits()).into()
 }
 
-fn random_digits() -> String {
-    // The keys of a `RandomState` come from the operating system, but a fork copies them.
-    let random = || RandomState::new().hash_one(std::process::id());
-    format!("{:016x}{:016x}", random(), random())
-}
-
 /// Dropping it withdraws a request whose outcome is unknown.
 pub(crate) struct Claim {
     client: Client,
     name: Bytes,
     lock: Lock,
-    ttl: Duration,
     is_standby: bool,
     /// The cluster may have the owner as a waiter or a holder, and no `KeptLock` has taken over.
     is_in_doubt: bool,
@@ -56,8 +51,8 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    pub(crate) fn new(client: Client, name: Bytes, lock: Lock, ttl: Duration) -> Self {
-        Self { client, name, lock: lock.ttl(ttl), ttl, is_standby: false, is_in_doubt: false, turn: None }
+    pub(crate) fn new(client: Client, name: Bytes, lock: Lock) -> Self {
+        Self { client, name, lock: lock.with_owner(), is_standby: false, is_in_doubt: false, turn: None }
     }
 
     /// Says that a long wait is intended, so that no alert counts it.
@@ -80,19 +75,44 @@ impl Claim {
 
     /// Asks once, without a wait.
     pub(crate) async fn try_once(&mut self) -> Result<Option<KeptLock>, Error> {
+        let (client, request) = (self.client.clone(), self.lock.request(self.name.clone()));
+        self.ask(client.transport().send(request)).await
+    }
+
+    /// Asks once, with the wait of the lock's options. A guard takes the `turn` over.
+    pub(crate) async fn ask_for_caller(
+        mut self,
+        turn: Option<OwnedMutexGuard<()>>,
+        stop: CancellationToken,
+    ) -> Result<Option<KeptLock>, Error> {
+        self.turn = turn;
+        let (client, request) = (self.client.clone(), self.lock.request(self.name.clone()));
+        let mut kept = self.ask(client.send_until(request, stop.cancelled())).await?;
+        if let Some(kept) = &mut kept {
+            kept.turn_at_cluster = self.turn.take();
+        }
+        Ok(kept)
+    }
+
+    async fn ask(
+        &mut self,
+        send: impl Future<Output = Result<Reply, Error>>,
+    ) -> Result<Option<KeptLock>, Error> {
         let was_in_doubt = std::mem::replace(&mut self.is_in_doubt, true);
-        let reply = self.client.transport().send(self.lock.request(self.name.clone())).await;
+        let lease = Lease::begin(&self.client, self.lock.ttl);
+        let reply = send.await;
         if matches!(reply, Ok(Reply::Nil) | Err(Error::Refused(_))) {
             self.is_in_doubt = was_in_doubt;
         }
-        self.keep(reply?).await
+        self.keep(reply?, lease).await
     }
 
     /// Waits for the lock, and outlasts outages. Returns `Closed` after `cancel`.
     pub(crate) async fn wait(mut self, cancel: &CancellationToken) -> Result<KeptLock, Error> {
         while !cancel.is_cancelled() {
+            let lease = Lease::begin(&self.client, self.lock.ttl);
             let result = match self.wait_in_line(cancel).await {
-                Ok(reply) => self.keep(reply).await,
+                Ok(reply) => self.keep(reply, lease).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -133,7 +153,7 @@ impl Claim {
 
     /// Repeats the request before its wait is over, which keeps the owner's place.
     async fn wait_in_line(&mut self, cancel: &CancellationToken) -> Result<Reply, Error> {
-        let wait = (self.ttl / 2).clamp(WAIT_MIN, Duration::from_millis(DURATION_MAX));
+        let wait = (self.lock.ttl / 2).clamp(WAIT_MIN, Duration::from_millis(DURATION_MAX));
         let mut request = self.lock.clone().wait(wait).request(self.name.clone());
         flag(&mut request.args, "STANDBY", self.is_standby);
         // `cancel` is passed on only while a single request is under way.
@@ -166,10 +186,10 @@ impl Claim {
         result
     }
 
-    async fn keep(&mut self, reply: Reply) -> Result<Option<KeptLock>, Error> {
-        let Some(held) = self.lock.held(&self.client, self.name.clone(), reply)? else { return Ok(None) };
+    async fn keep(&mut self, reply: Reply, lease: Lease) -> Result<Option<KeptLock>, Error> {
+        let Some(held) = grant(&self.client, &self.name, &self.lock, reply)? else { return Ok(None) };
         self.is_in_doubt = true;
-        let kept = held.keep(self.ttl).await?;
+        let kept = KeptLock::start(held, lease).await?;
         self.is_in_doubt = false;
         Ok(kept)
     }
@@ -191,9 +211,15 @@ impl Drop for Claim {
     }
 }
 
+/// Decodes the reply to LOCK.
+fn grant(client: &Client, name: &Bytes, lock: &Lock, reply: Reply) -> Result<Option<HeldLock>, Error> {
+    let (client, name, owner) = (client.clone(), name.clone(), lock.owner.clone().unwrap_or_default());
+    optional(reply, |token| Ok(HeldLock { client, name, owner, token: number(token)? }))
+}
+
 async fn withdraw(client: &Client, name: &Bytes, lock: &Lock) -> Result<(), Error> {
-    let request = lock.clone().wait(WAIT_MIN).request(name.clone());
-    if let Some(held) = lock.held(client, name.clone(), client.replace_wait(&request).await?)? {
+    let request = lock.clone().within([]).wait(WAIT_MIN).request(name.clone());
+    if let Some(held) = grant(client, name, lock, client.replace_wait(&request).await?)? {
         held.release().await?;
     }
     Ok(())

@@ -9,8 +9,10 @@ use quorate_protocol::limits::DATABASES;
 use quorate_protocol::reply::Reply;
 use quorate_security::Target;
 
+use crate::computed_keys::Fills;
 use crate::connections::{Connections, Place};
 use crate::error::Error;
+use crate::locking::OwnerTurns;
 use crate::membership::Memberships;
 use crate::mistakes;
 use crate::options::Options;
@@ -85,6 +87,14 @@ impl Client {
         &self.connections.memberships
     }
 
+    pub(crate) fn owner_turns(&self) -> &OwnerTurns {
+        &self.connections.owner_turns
+    }
+
+    pub(crate) fn fills(&self) -> &Fills {
+        &self.connections.fills
+    }
+
     pub(crate) fn setups(&self) -> &crate::topic_setup::TopicSetups {
         &self.connections.setups
     }
@@ -117,9 +127,7 @@ impl Client {
         self.connections.shutdown().await;
     }
 
-    /// Returns how many connections the client has opened so far. If this number has risen since a
-    /// lock was acquired with [`Lock::owned_by_connection`](crate::Lock::owned_by_connection), then
-    /// the lock is lost.
+    /// Returns how many connections the client has opened so far.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.transport().state.number()
@@ -152,7 +160,8 @@ impl Client {
         retry_policy: RetryPolicy,
     ) -> Result<Reply, Error> {
         mistakes::check_command(self.transport(), verb.as_bytes(), &args)?;
-        self.transport().send(Request::new(verb, args, retry_policy)).await
+        let request = Request { is_of_job: mistakes::is_in_job(), ..Request::new(verb, args, retry_policy) };
+        self.transport().send(request).await
     }
 
     /// For the keys that belong to a topic, which the clients of all databases share.

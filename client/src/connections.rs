@@ -7,6 +7,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use crate::computed_keys::Fills;
+use crate::locking::OwnerTurns;
 use crate::membership::Memberships;
 use crate::topic_setup::TopicSetups;
 use crate::transport::{CONCURRENT_CALLS_MAX, Transport};
@@ -41,6 +43,8 @@ pub(crate) struct Connections {
     further: Mutex<Vec<Weak<CloseOnDrop>>>,
     pub(crate) memberships: Memberships,
     pub(crate) setups: TopicSetups,
+    pub(crate) owner_turns: OwnerTurns,
+    pub(crate) fills: Fills,
 }
 
 impl Connections {
@@ -50,6 +54,8 @@ impl Connections {
             further: Mutex::default(),
             memberships: Memberships::default(),
             setups: TopicSetups::default(),
+            owner_turns: OwnerTurns::default(),
+            fills: Fills::default(),
         }
     }
 

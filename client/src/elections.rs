@@ -4,6 +4,8 @@
 //! All client libraries name the owner alike: a random id, a space, and the address. The id is
 //! needed because equal owners share a lock. A node may put `user/` before it.
 
+use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,7 +46,7 @@ impl Client {
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
     /// let ttl = Duration::from_secs(10);
     /// loop {
-    ///     let mut leadership = client.campaign("mailer", "10.0.0.7:80", ttl).await?;
+    ///     let leadership = client.campaign("mailer", "10.0.0.7:80", ttl).await?;
     ///     tokio::select! {
     ///         () = lead(leadership.token()) => return Ok(()),
     ///         reason = leadership.lost() => println!("no longer the leader: {reason}"),
@@ -62,9 +64,9 @@ impl Client {
         address: &str,
         ttl: Duration,
     ) -> Result<KeptLock, Error> {
-        let (name, lock) = (name.into(), Lock::owned_by(unique_owner(address)));
+        let (name, lock) = (name.into(), Lock::owned_by(unique_owner(address)).ttl(ttl));
         let campaign = self.run_to_end(true, |client, abandoned| async move {
-            Claim::new(client, name, lock, ttl).standby().wait(&abandoned).await
+            Claim::new(client, name, lock).standby().wait(&abandoned).await
         });
         self.transport().until_shutdown(campaign).await
     }
@@ -95,10 +97,10 @@ impl Client {
         address: &str,
         ttl: Duration,
     ) -> Result<KeptLock, Error> {
-        let (name, lock) = (name.into(), Lock::owned_by(unique_owner(address)).shared());
+        let (name, lock) = (name.into(), Lock::owned_by(unique_owner(address)).shared().ttl(ttl));
         self.memberships().end_lost(&name, address).await;
         let _clean_up = self.transport().announce_clean_up();
-        let mut claim = Claim::new(self.clone(), name.clone(), lock, ttl);
+        let mut claim = Claim::new(self.clone(), name.clone(), lock);
         let mut kept = self.transport().until_shutdown(claim.try_once()).await?.ok_or_else(|| {
             Error::Usage(format!(
                 "cannot join \"{}\": it has an exclusive holder or waiter, or {LOCK_HOLDERS_MAX} members, or \
@@ -129,7 +131,8 @@ impl Client {
         })
     }
 
-    /// Follows the members of a service: the oldest first, and at most 1,000.
+    /// Follows the members of a service: the oldest first, and at most 1,000. An address is listed
+    /// once, with its newest token, also while the lease of a crashed predecessor still runs.
     pub fn follow_members(&self, name: impl Into<Bytes>) -> Observer<Vec<Participant>> {
         Observer::new(self, "LOCKINFO", name.into(), |known, reply| {
             let (members, revision) = participants(reply, true)?;
@@ -143,11 +146,16 @@ fn participants(reply: Reply, shared: bool) -> Result<(Vec<Participant>, u64), E
     let mut fields = Fields::of(reply)?;
     let mut holders = list(fields.take("holders"), holder)?;
     holders.retain(|holder| holder.shared == shared);
-    holders.sort_by_key(|holder| holder.token);
-    let participant = |Holder { owner, token, .. }| {
+    holders.sort_by_key(|holder| Reverse(holder.token));
+    let (mut participants, mut addresses) = (Vec::new(), HashSet::new());
+    for Holder { owner, token, .. } in &holders {
         let address = owner.splitn(2, |&byte| byte == b' ').nth(1).unwrap_or_default();
-        Participant { address: String::from_utf8_lossy(address).into_owned(), token }
-    };
+        if address.is_empty() || addresses.insert(address) {
+            participants
+                .push(Participant { address: String::from_utf8_lossy(address).into_owned(), token: *token });
+        }
+    }
+    participants.reverse();
     let revision = optional(fields.take("revision"), number)?.unwrap_or(0);
-    Ok((holders.into_iter().map(participant).collect(), revision))
+    Ok((participants, revision))
 }

@@ -11,10 +11,8 @@ use crate::decode::{boolean, bytes, int, list, number, ok, optional, unexpected}
 use crate::error::Error;
 use crate::transport::RetryPolicy;
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 enum Condition {
-    #[default]
-    Always,
     Absent,
     Present,
     Version(u64),
@@ -29,36 +27,39 @@ enum Expiry {
 }
 
 /// Options of [`Client::set`]: conditions and expiry. Default: no condition, no expiry.
+///
+/// A write has at most one condition and one fence. A second one is refused, and never replaces the
+/// first.
 #[derive(Debug, Clone, Default)]
 pub struct Set {
-    condition: Condition,
+    conditions: Vec<Condition>,
     expiry: Expiry,
-    fence: Option<(Bytes, u64)>,
+    fences: Vec<(Bytes, u64)>,
 }
 
 impl Set {
     /// Writes only if the key does not exist.
     #[must_use]
     pub fn if_absent(mut self) -> Self {
-        self.condition = Condition::Absent;
+        self.conditions.push(Condition::Absent);
         self
     }
 
     /// Writes only if the key exists.
     #[must_use]
     pub fn if_present(mut self) -> Self {
-        self.condition = Condition::Present;
+        self.conditions.push(Condition::Present);
         self
     }
 
     /// Writes only if the key has this version. 0 means that the key does not exist.
     #[must_use]
     pub fn if_version(mut self, version: u64) -> Self {
-        self.condition = Condition::Version(version);
+        self.conditions.push(Condition::Version(version));
         self
     }
 
-    /// Removes the key after this time, which is rounded up to whole milliseconds, at least one.
+    /// Removes the key after this time, which is rounded up to whole milliseconds. Zero is refused.
     #[must_use]
     pub fn expires_in(mut self, time: Duration) -> Self {
         self.expiry = Expiry::After(time);
@@ -74,41 +75,32 @@ impl Set {
 
     /// FENCE: writes only while the lock is held with this token. Otherwise the call fails with the
     /// code FENCED. So a former holder cannot overwrite newer data, however late its write arrives.
-    /// [`HeldLock`](crate::HeldLock) has the name and the token.
+    /// [`KeptLock`](crate::KeptLock) has the name and the token.
     #[must_use]
     pub fn fenced(mut self, lock: impl Into<Bytes>, token: u64) -> Self {
-        self.fence = Some((lock.into(), token));
+        self.fences.push((lock.into(), token));
         self
     }
 
     pub(crate) fn args(self, key: Bytes, value: Bytes) -> Vec<Bytes> {
         let mut args = vec![key, value];
-        match self.condition {
-            Condition::Always => {}
-            Condition::Absent => flag(&mut args, "NX", true),
-            Condition::Present => flag(&mut args, "XX", true),
-            Condition::Version(version) => option(&mut args, "IFVER", Some(version)),
+        for condition in self.conditions {
+            match condition {
+                Condition::Absent => flag(&mut args, "NX", true),
+                Condition::Present => flag(&mut args, "XX", true),
+                Condition::Version(version) => option(&mut args, "IFVER", Some(version)),
+            }
         }
         match self.expiry {
             Expiry::Never => {}
             Expiry::Keep => flag(&mut args, "KEEPTTL", true),
             Expiry::After(time) => option(&mut args, "PX", Some(millis(time))),
         }
-        if let Some((lock, token)) = self.fence {
+        for (lock, token) in self.fences {
             args.extend([Bytes::from_static(b"FENCE"), lock, Bytes::from(token.to_string())]);
         }
         args
     }
-}
-
-/// The result of [`Client::get_or_lead`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Filled {
-    /// The value and its version, for [`Set::if_version`].
-    Value(Bytes, u64),
-    /// The key does not exist, and this caller must write it with `Set::if_version(0)`, within the
-    /// time that it passed to [`Client::get_or_lead`]. Other callers wait for the value.
-    Lead,
 }
 
 /// The remaining time of a key.
@@ -122,12 +114,12 @@ pub enum Ttl {
     Left(Duration),
 }
 
-/// Decodes the reply of GETV: the value, its version, and whether the caller must write the missing
-/// key (FILL).
-pub(crate) fn versioned(reply: Reply) -> Result<(Option<Bytes>, u64, bool), Error> {
+/// Decodes the reply of GETV: the value, its version, and with FILL a number above 0 if the caller
+/// must write the missing key.
+pub(crate) fn versioned(reply: Reply) -> Result<(Option<Bytes>, u64, u64), Error> {
     let Reply::Array(fields) = &reply else { return Err(unexpected(reply)) };
     let [value, version, lead] = &fields[..] else { return Err(unexpected(reply)) };
-    Ok((optional(value.clone(), bytes)?, number(version.clone())?, boolean(lead.clone())?))
+    Ok((optional(value.clone(), bytes)?, number(version.clone())?, number(lead.clone())?))
 }
 
 impl Client {
@@ -162,23 +154,6 @@ impl Client {
         match versioned(self.send("GETV", vec![key.into()], RetryPolicy::Read).await?)? {
             (Some(value), version, _) => Ok(Some((value, version))),
             _ => Ok(None),
-        }
-    }
-
-    /// GETV with FILL: returns the value. If the key does not exist, then one caller gets
-    /// [`Filled::Lead`] and must write the key within `time` (whole milliseconds, at least one).
-    /// The other callers wait for the value. If `time` is over, or if the connection of the first
-    /// caller ends, then the next caller gets [`Filled::Lead`]. See also [`Client::cancel_lead`].
-    ///
-    /// # Errors
-    /// `BUSY` if too many requests are already waiting.
-    pub async fn get_or_lead(&self, key: impl Into<Bytes>, time: Duration) -> Result<Filled, Error> {
-        let mut args = vec![key.into()];
-        option(&mut args, "FILL", Some(millis(time).max(1)));
-        match versioned(self.send_waiting("GETV", args, RetryPolicy::Read, time).await?)? {
-            (Some(value), version, _) => Ok(Filled::Value(value, version)),
-            (None, _, true) => Ok(Filled::Lead),
-            (None, ..) => Err(unexpected(Reply::Nil)),
         }
     }
 

@@ -8,11 +8,9 @@
 //! let nodes = ["127.0.0.1:7411", "127.0.0.1:7421", "127.0.0.1:7431"];
 //! let client = Connector::new(nodes).connect().await?;
 //!
-//! // A lock with a named owner: it survives a lost connection.
-//! let lock = Lock::owned_by("worker-7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(5));
-//! if let Some(held) = client.lock("invoices", lock).await? {
-//!     println!("fencing token {}", held.token());
-//!     held.unlock().await?;
+//! // The client renews a lock until its guard is dropped.
+//! if let Some(lock) = client.lock("invoices", Lock::default().wait(Duration::from_secs(5))).await? {
+//!     println!("fencing token {}", lock.token());
 //! }
 //!
 //! // A durable message. The consumer acknowledges it after the work is done.
@@ -30,7 +28,9 @@
 //!
 //! [`Client::worker`] runs a handler for each message of a topic. [`Client::campaign`] elects a
 //! leader, [`Client::join`] registers a member of a service, and an [`Observer`] follows either of
-//! them, or a key. [`Client::jobs`] finds failed jobs, and [`Client::retry_jobs`] runs them again.
+//! them, a key, or all keys with a prefix. [`Client::get_or_compute`] fills a cache, and
+//! [`Client::rate_limit`] limits callers. [`Client::jobs`] finds failed jobs, and
+//! [`Client::retry_jobs`] runs them again.
 //!
 //! # Cargo features
 //!
@@ -48,7 +48,8 @@
 //! connection: requests are pipelined, replies may arrive in any order, and a LOCK that waits does
 //! not delay other calls. If the connection breaks, or if the node sends nothing for
 //! [`Options::silence`], then the client connects to the next address. It retries with pauses from
-//! 20 ms to 1 s until it is closed. Meanwhile calls wait, up to [`Options::timeout`].
+//! 20 ms to 1 s until it is closed. Meanwhile calls wait, up to [`Options::retry`]. The loss of a
+//! node is a `tracing` event of the level WARN, and the next connection one of the level INFO.
 //!
 //! Writes are sent in a *client session*: the cluster stores their results until the client has
 //! received them. So the client can resend writes after a reconnect, and they still **take effect
@@ -86,11 +87,10 @@
 //!
 //! # State that belongs to the connection
 //!
-//! Locks acquired with [`Lock::owned_by_connection`] are released when the connection ends, for
-//! whatever reason; prefer [`Lock::owned_by`]. Fetched messages that are not acknowledged when the
-//! connection ends are delivered again, to any consumer. Subscriptions are renewed on the next
-//! connection. Live messages ([`Client::subscribe_channels`]) that are published in between are
-//! lost.
+//! Fetched messages that are not acknowledged when the connection ends are delivered again, to any
+//! consumer. Subscriptions are renewed on the next connection. Live messages
+//! ([`Client::subscribe_channels`]) that are published in between are lost. Locks survive a lost
+//! connection.
 //!
 //! # Limits
 //!
@@ -101,8 +101,7 @@
 //! # Dropped futures
 //!
 //! If the future of a call is dropped, the command may still take effect. But its wait ends, and
-//! the client gives back the messages or the turn to fill a key that it has got. For a lock that
-//! was granted just before, see [`Client::lock`].
+//! the client gives back the lock, the messages or the turn to compute a key that it has got.
 #![warn(missing_docs)]
 #![cfg_attr(not(feature = "tasks"), allow(dead_code, unreachable_pub, reason = "tasks use the rest"))]
 
@@ -111,17 +110,21 @@ mod claim;
 mod client;
 mod clock;
 mod cluster_status;
+mod computed_keys;
 mod connections;
 mod connector;
 mod decode;
 mod elections;
 mod error;
 mod hashes;
+mod held_lock;
 mod jobs;
 mod kept_lock;
 mod keys;
+mod lease_renewal;
 mod live_messages;
 mod lock_loss;
+mod locking;
 mod locks;
 mod lost_locks;
 mod membership;
@@ -147,6 +150,7 @@ mod topic_setup;
 mod transaction;
 mod transport;
 mod waits;
+mod weak_map;
 mod worker;
 
 pub use client::Client;
@@ -157,9 +161,9 @@ pub use error::Error;
 pub use hashes::VersionedHash;
 pub use jobs::{JobInGroup, JobInfo, JobPage, JobState, ListJobs, RemoveJobs};
 pub use kept_lock::KeptLock;
-pub use keys::{Filled, Set, Ttl};
+pub use keys::{Set, Ttl};
 pub use live_messages::{ChannelMessage, ChannelSubscription};
-pub use locks::{HeldLock, Holder, Lock, LockInfo, Waiter};
+pub use locks::{Holder, Lock, LockInfo, Waiter};
 pub use lost_locks::{LostLock, LostLocks};
 pub use message::{DeadLetter, Message, OnExpiry};
 pub use observer::Observer;

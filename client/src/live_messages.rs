@@ -1,8 +1,6 @@
 //! Live messages: what a client publishes with PUBLISH reaches all clients that are subscribed at
 //! this moment. Nothing is stored.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use quorate_protocol::live_messages::{ChannelKind, LiveDelivery};
 
@@ -54,10 +52,7 @@ impl ChannelSubscription {
             verbs.map(|verb| Request::new(verb, names.clone(), RetryPolicy::Never));
         let renewed = RenewedSubscription::start(transport, registration, subscribe, unsubscribe);
         let subscription = Self { _client: client.clone(), renewed };
-        let limit = transport.options.timeout.unwrap_or(Duration::MAX);
-        tokio::time::timeout(limit, subscription.renewed.inbox.active())
-            .await
-            .map_err(|_| Error::Timeout)??;
+        transport.in_time(subscription.renewed.inbox.active()).await??;
         Ok(subscription)
     }
 

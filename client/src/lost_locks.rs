@@ -24,7 +24,7 @@ impl Client {
     /// [`Client::lock`] or with the option NOTIFY.
     ///
     /// A report may come twice. It is missing if the connection fails, or if 4,096 newer reports
-    /// are unread. To learn of every loss, use [`HeldLock::keep`](crate::HeldLock::keep).
+    /// are unread. To learn of every loss, use [`KeptLock::lost`](crate::KeptLock::lost).
     #[must_use]
     pub fn lost_locks(&self) -> LostLocks {
         LostLocks(self.transport().subscribers.lost_locks.watch_all())

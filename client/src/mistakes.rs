@@ -18,6 +18,8 @@ tokio::task_local! {
 
 pub(crate) trait RunningJob: Send + Sync {
     fn client_locks(&self) -> &Mutex<ClientLocks>;
+    /// Returns the locks of the job itself, if it runs in the cluster of `transport`.
+    fn locks(&self, transport: &Transport) -> Vec<Grant>;
     /// Precedes a PUB that is not part of the job's commit.
     fn check_publication(&self, transport: &Transport, new: &Pub) -> Result<(), Error>;
 }
@@ -65,6 +67,14 @@ fn is_one_of(verb: &[u8], verbs: &[&str]) -> bool {
 
 fn note(change: impl FnOnce(&mut ClientLocks)) {
     _ = RUNNING.try_with(|job| change(&mut job.client_locks().lock()));
+}
+
+pub(crate) fn is_in_job() -> bool {
+    RUNNING.try_with(|_| ()).is_ok()
+}
+
+pub(crate) fn locks_of_job(transport: &Transport) -> Vec<Grant> {
+    RUNNING.try_with(|job| job.locks(transport)).unwrap_or_default()
 }
 
 pub(crate) fn note_grant(name: &Bytes, token: u64) {

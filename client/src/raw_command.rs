@@ -15,9 +15,11 @@ use crate::mistakes;
 use crate::transport::{Request, RetryPolicy};
 
 impl Client {
-    /// Sends any command of the manual and returns the reply. The first word is the name of
-    /// the command, the others are its arguments. The client sends a command again after errors
-    /// under the same rules as typed methods such as [`Client::set`].
+    /// Sends a command of the manual and returns the reply. The first word is the name of the
+    /// command, the others are its arguments. The client sends a command again after errors under
+    /// the same rules as typed methods such as [`Client::set`]. Instead of MULTI and WATCH, use
+    /// [`Client::transaction`]. A lock from this call has no guard: the client neither renews nor
+    /// releases it.
     ///
     /// EVAL and the other commands about scripts are sent on a second connection, one at a time and
     /// never twice. Their replies have the forms of RESP2.
@@ -61,8 +63,11 @@ impl Client {
         // sends it, but never resends it.
         let (retry_policy, wait_ms) =
             command.map_or(Ok((RetryPolicy::Never, 0)), |command| policy_and_wait_ms(&command))?;
-        let request =
-            Request { wait: Duration::from_millis(wait_ms), ..Request::of_words(args, retry_policy) };
+        let request = Request {
+            wait: Duration::from_millis(wait_ms),
+            is_of_job: mistakes::is_in_job(),
+            ..Request::of_words(args, retry_policy)
+        };
         if may_wait { self.send_until(request, stop).await } else { self.transport().send(request).await }
     }
 }

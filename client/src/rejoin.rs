@@ -13,8 +13,8 @@ use tracing::warn;
 use crate::claim::Claim;
 use crate::client::Client;
 use crate::error::Error;
+use crate::held_lock::HeldLock;
 use crate::kept_lock::KeptLock;
-use crate::locks::HeldLock;
 use crate::membership::Membership;
 use crate::transport::is_temporary;
 
@@ -24,8 +24,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Keeps a member listed until its `first` lock is released or dropped.
 pub(crate) fn keep_listed(claim: Claim, address: &str, first: &mut KeptLock) {
     let held = Arc::clone(first.held());
-    let client = held.client().clone();
-    let membership = client.memberships().add(held.name().clone(), address, first.loss());
+    let client = held.client.clone();
+    let membership = client.memberships().add(held.name.clone(), address, first.loss());
     first.membership = Some(Arc::clone(&membership));
     Arc::clone(client.transport()).clean_up(async move {
         stay_listed(&membership, &client, claim, held).await;

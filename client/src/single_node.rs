@@ -65,7 +65,7 @@ impl Node {
     /// `Unreachable` and `Timeout`, connect again.
     pub async fn call<W: Into<Bytes>>(&mut self, words: impl IntoIterator<Item = W>) -> Result<Reply, Error> {
         let args: Vec<Bytes> = words.into_iter().map(Into::into).collect();
-        if let Ok(Command::Op(_)) = parse(&args) {
+        if let Ok(Command::Op(_) | Command::Script(_)) = parse(&args) {
             return Err(Error::Usage(
                 "this command needs the whole cluster; send it with a Client".to_owned(),
             ));

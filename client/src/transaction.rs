@@ -13,9 +13,10 @@ use crate::client::Client;
 use crate::decode::{list, optional};
 use crate::error::Error;
 use crate::hashes::{field_args, pair_args};
+use crate::held_lock::token_args;
 use crate::jobs::{RemoveJobs, id_args};
 use crate::keys::Set;
-use crate::locks::{Lock, token_args};
+use crate::locks::Lock;
 use crate::message::Message;
 use crate::mistakes::{self, Grant};
 use crate::queues::{Nack, Publish};
@@ -53,7 +54,8 @@ pub struct Transaction {
     /// The locks of a client that a handler held while it added commands.
     pub(crate) under_locks: Vec<Grant>,
     pub(crate) is_strict: bool,
-    pub(crate) reports_full_disk: bool,
+    /// True if a worker sends it, and so decides how long it waits for room.
+    pub(crate) is_of_worker: bool,
     pub(crate) preparation: crate::topic_setup::Preparation,
 }
 
@@ -66,7 +68,7 @@ impl Client {
             commands: Vec::new(),
             under_locks: Vec::new(),
             is_strict: true,
-            reports_full_disk: false,
+            is_of_worker: false,
             preparation: crate::topic_setup::Preparation::default(),
         }
     }
@@ -81,8 +83,9 @@ impl Transaction {
         self
     }
 
-    /// Adds any command of the manual. The first word is the name of the command, the others
-    /// are its arguments. If a command may wait, the cluster rejects the transaction.
+    /// Adds a command that the manual allows in a transaction. The first word is its name, the
+    /// others are its arguments. The cluster rejects a command that may wait, and EVAL, which
+    /// [`Client::call`] runs.
     pub fn command<W: Into<Bytes>>(mut self, words: impl IntoIterator<Item = W>) -> Self {
         mistakes::note_write(&mut self.under_locks);
         self.commands.push(words.into_iter().map(Into::into).collect());
@@ -202,9 +205,15 @@ impl Transaction {
     }
 
     /// LOCK. The reply is the fencing token. If the lock is not free, the transaction is aborted. A
-    /// transaction cannot wait, so [`Lock::wait`] is rejected.
+    /// transaction cannot wait, so [`Lock::wait`] is rejected. The lock has no guard: it ends with its
+    /// lease, or with [`Transaction::unlock`].
     pub fn lock(self, name: impl Into<Bytes>, options: Lock) -> Self {
-        self.add("LOCK", options.args(name.into()))
+        self.add("LOCK", options.with_owner().request(name.into()).args)
+    }
+
+    /// FENCE: aborts the transaction unless the lock is held with this token. The reply is 1.
+    pub fn fence(self, lock: impl Into<Bytes>, token: u64) -> Self {
+        self.add("FENCE", vec![lock.into(), token.to_string().into()])
     }
 
     /// UNLOCK of the lock that is held with this token. If the lock was lost, the transaction is
@@ -256,7 +265,8 @@ impl Transaction {
         let args = ExecArgs { watched: self.watched.clone(), commands }.encode();
         let request = Request {
             shard,
-            reports_full_disk: self.reports_full_disk,
+            reports_full_disk: self.is_of_worker,
+            is_of_job: self.is_of_worker || mistakes::is_in_job(),
             ..Request::new("EXEC", args, retry_policy)
         };
         optional(transport.send(request).await?, |replies| {

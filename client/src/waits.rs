@@ -5,7 +5,6 @@
 
 use std::pin::{Pin, pin};
 
-use bytes::Bytes;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
@@ -109,27 +108,21 @@ impl Client {
         }
     }
 
-    /// A lock is not given back: its owner may have held it before, or have asked again since.
+    /// A lock is left to its `Claim`. That of `Client::call` stays, because its owner may have held
+    /// it before.
     async fn give_back(&self, request: &Request, reply: Reply) -> Result<(), Error> {
         match parse(&request.words()) {
             Ok(Command::Op(Op::Fetch(fetch))) => {
                 self.release_all(messages(&fetch.topic, fetch.group.as_ref(), reply)?).await
             }
-            Ok(Command::Op(Op::FillV(fill))) if versioned(reply)?.2 => self.cancel_lead(fill.key).await,
+            Ok(Command::Op(Op::FillV(fill) | Op::FillWithTicket(fill))) => {
+                let (_, _, lead) = versioned(reply)?;
+                if lead > 0 {
+                    self.pass_turn(fill.key, false);
+                }
+                Ok(())
+            }
             _ => Ok(()),
-        }
-    }
-
-    /// CANCEL FILL: after [`Filled::Lead`](crate::Filled::Lead), says that this caller will not
-    /// write the key, so that the next one leads at once.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn cancel_lead(&self, key: impl Into<Bytes>) -> Result<(), Error> {
-        match self.transport().send(Request::cancel(vec!["FILL".into(), key.into()])).await {
-            // The turn ends with its connection.
-            Ok(_) | Err(Error::Lost(_)) => Ok(()),
-            Err(error) => Err(error),
         }
     }
 }

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Filled, Options, Set};
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Options, Set};
 use quorate_harness::metrics::metric_sum;
 use quorate_harness::{Cluster, poll};
 use tokio::task::JoinSet;
@@ -19,20 +20,20 @@ async fn connect(cluster: &Cluster, node: usize) -> Client {
 async fn one_of_many_readers_fills_a_missing_key() {
     const READERS: usize = 48;
     let cluster = Cluster::start_sharded(3);
-    let minute = Duration::from_secs(60);
     let mut clients = Vec::new();
     for n in 0..READERS {
         clients.push(connect(&cluster, 1 + n % 3).await);
     }
     let mut readers = JoinSet::new();
     for (n, client) in clients.iter().cloned().enumerate() {
-        readers.spawn(async move { (n, client.get_or_lead("key", minute).await.expect("a reply")) });
+        readers
+            .spawn(async move { (n, client.call(["GETV", "key", "FILL", "60000"]).await.expect("a reply")) });
     }
     // Two clients of the text protocol also read the key.
     let mut connections = [cluster.client(1), cluster.client(2)];
     let (filler, first) =
         readers.join_next().await.expect("a reader fills the key").expect("the task did not panic");
-    assert_eq!(first, Filled::Lead);
+    assert_eq!(first, Reply::Array(vec![Reply::Nil, Reply::Int(0), Reply::Int(1)]));
     for connection in &mut connections {
         connection.send("GETV key FILL 60000");
     }
@@ -45,9 +46,12 @@ async fn one_of_many_readers_fills_a_missing_key() {
     let mut versions = Vec::new();
     while let Some(reader) = readers.join_next().await {
         let (_, filled) = reader.expect("the task did not panic");
-        let Filled::Value(value, version) = filled else { panic!("a second reader fills the key") };
-        assert_eq!(value, "value");
-        versions.push(version);
+        let Reply::Array(parts) = filled else { panic!("{filled:?}") };
+        let [value, Reply::Int(version), Reply::Int(0)] = &parts[..] else {
+            panic!("a second reader fills the key")
+        };
+        assert_eq!(*value, Reply::text("value"));
+        versions.push(version.unsigned_abs());
     }
     assert_eq!(versions.len(), READERS - 1);
     assert!(versions.iter().all(|version| *version == versions[0]));

@@ -5,6 +5,7 @@ mod commits_and_expiry;
 mod databases_and_hashes;
 mod jobs;
 mod observers;
+mod outages;
 mod retries;
 mod start_and_end;
 mod support;
@@ -114,7 +115,8 @@ async fn a_waiting_lock_does_not_delay_other_calls() {
     assert_eq!(info.waiters[0].owner, "b");
     let refused = one.lock("db", Lock::owned_by("b").shared().wait(Duration::ZERO)).await;
     assert!(matches!(refused, Ok(None)));
-    assert!(held.renew(hour).await.expect("a reply").is_some_and(|left| left > hour / 2));
+    let left = one.renew("db", "a", held.token(), hour).await.expect("a reply");
+    assert!(left.is_some_and(|left| left > hour / 2));
     let first = held.token();
     assert_eq!(held.unlock().await, Ok(true));
     let granted = next.await.expect("the task completes").expect("a reply").expect("the lock is granted");
@@ -172,19 +174,21 @@ async fn deadlocks_are_rejected_and_locks_of_a_connection_end_with_it() {
     assert_eq!(one.force_unlock("a").await, Ok(1));
     assert_eq!(a.unlock().await, Ok(false), "the lock was taken away");
 
-    let mine =
-        one.lock("mine", Lock::owned_by_connection()).await.expect("a reply").expect("the lock is free");
+    let Ok(Reply::Int(mine)) = one.call(["LOCK", "mine"]).await else { panic!("the lock is free") };
     let before = one.connections();
     cluster.kill(1);
     let other = connect(&cluster, 2).await;
     let theirs = other.lock("mine", Lock::owned_by("z").wait(minute)).await.expect("a reply");
     assert!(
-        theirs.is_some_and(|theirs| theirs.token() > mine.token()),
+        theirs.is_some_and(|theirs| theirs.token() > mine.unsigned_abs()),
         "the lock ended with the session of its node"
     );
     assert_eq!(one.get("k").await, Ok(None), "the client uses another node");
     assert!(one.connections() > before);
-    assert_eq!(mine.unlock().await, Ok(false), "another owner holds the lock");
+    assert_eq!(
+        one.call(["UNLOCK", "mine", "TOKEN", &mine.to_string()].map(str::to_owned)).await,
+        Ok(Reply::Int(0))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -86,7 +86,7 @@ pub(crate) async fn run(
 
 async fn supervise(
     mut program: Program,
-    mut kept: KeptLock,
+    kept: KeptLock,
     mut signals: Signals,
     mut interrupts: Interrupts,
     screen: &Screen,

@@ -98,7 +98,7 @@ impl Progress {
         let lease = &store.lease;
         self.0.lock().may_exist = true;
         let mut transaction = lease.client().transaction();
-        transaction.reports_full_disk = true;
+        transaction.is_of_worker = true;
         if lease.client().database() != 0 {
             transaction = transaction.command(["SELECT", "0"]);
         }

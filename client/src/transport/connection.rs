@@ -24,6 +24,7 @@ use quorate_security::{Dialer, Stream, Target};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tracing::warn;
 
 use super::backoff::{Backoff, with_jitter};
 use super::connection_error::{ConnectionError, Round};
@@ -78,11 +79,12 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Connects to one address after the other, until the future is dropped.
+    /// Connects to one address after the other, until the client is closed.
     pub(super) async fn run(&self, target: &Target, dialers: &DialerCache, mut dialer: Dialer) {
         let (mut backoff, mut round) = (Backoff::default(), Round::default());
         let (all, mut watch) = (&target.addresses, LeaderWatch::new(target));
         let (mut index, mut nodes_to_search) = (0, all.len());
+        let mut owes_warning = false;
         loop {
             let count = std::mem::take(&mut nodes_to_search);
             if target.prefers_leader && count > 1 {
@@ -92,7 +94,7 @@ impl<'a> Connection<'a> {
             let error = match self.run_connection(&dialer, target, index, &mut watch).await {
                 Ok(leader) => {
                     self.multiplexer.connection_lost("the client moves to the leader");
-                    self.state.note_moved();
+                    self.state.note_moved(&all[leader]);
                     (backoff, round) = (Backoff::default(), Round::default());
                     index = leader;
                     continue;
@@ -108,13 +110,16 @@ impl<'a> Connection<'a> {
             // First the inboxes, so that a caller whose request fails finds no stale delivery.
             self.subscribers.connection_lost();
             self.multiplexer.connection_lost(&format!("{address}: {error}"));
+            if self.multiplexer.is_closed() {
+                return;
+            }
             let was_ready = self.state.is_ready();
             self.state.note_lost(address, &error);
             let is_full = matches!(&error, ConnectionError::Goodbye(failure) if failure.code == Code::Busy);
             if was_ready {
                 (backoff, round) = (Backoff::default(), Round::default());
                 // The lost node is left out, because it may lead and still fail this client.
-                nodes_to_search = all.len() - step;
+                (nodes_to_search, owes_warning) = (all.len() - step, true);
             }
             let is_refused = !was_ready && round.note(address, error);
             let mut pause = match (is_full, is_refused) {
@@ -123,6 +128,9 @@ impl<'a> Connection<'a> {
                 _ => backoff.next(),
             };
             if round.attempts == target.addresses.len() {
+                if std::mem::take(&mut owes_warning) {
+                    warn!(causes = self.state.errors(), "no node serves this client; still trying");
+                }
                 let refusal = std::mem::take(&mut round).refusal();
                 if refusal.is_some() {
                     pause = with_jitter(REFUSED_PAUSE);

@@ -1,8 +1,9 @@
-//! Whether the client has a connection, for the tasks that wait for one.
+//! Whether the client has a connection, for the tasks that wait for one and for the log.
 
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
+use tracing::{debug, info, warn};
 
 use super::connection_error::ConnectionError;
 use crate::error::Error;
@@ -18,6 +19,8 @@ struct State {
     /// The address of the latest connection.
     address: String,
     is_ready: bool,
+    /// The address of the last ready connection, from its loss until another one is ready.
+    lost: Option<String>,
     /// The database that each new connection selects.
     database: u8,
     /// For each address: why the last connection to it ended, or could not be opened.
@@ -44,17 +47,32 @@ impl ConnectionState {
     }
 
     pub(super) fn note_ready(&self) {
-        self.0.send_modify(|state| state.is_ready = true);
+        let mut lost = None;
+        self.0.send_modify(|state| (state.is_ready, lost) = (true, state.lost.take()));
+        let (Some(lost), node) = (lost, self.address()) else { return };
+        if lost == node {
+            info!(node, "reconnected to the node");
+        } else {
+            info!(node, lost, "failed over to another node");
+        }
     }
 
-    pub(super) fn note_moved(&self) {
+    pub(super) fn note_moved(&self, leader: &str) {
         self.0.send_modify(|state| state.is_ready = false);
+        info!(node = leader, "moving to the node that leads");
     }
 
     pub(super) fn note_lost(&self, address: &str, error: &ConnectionError) {
+        let (was_ready, cause) = (self.is_ready(), error.to_string());
+        if was_ready {
+            warn!(node = address, cause, "lost the connection to a node");
+        } else {
+            debug!(node = address, cause, "cannot use a node");
+        }
         self.0.send_modify(|state| {
             state.is_ready = false;
-            state.last_errors.insert(address.to_owned(), error.to_string());
+            state.lost = state.lost.take().or_else(|| was_ready.then(|| address.to_owned()));
+            state.last_errors.insert(address.to_owned(), cause);
         });
     }
 

@@ -21,16 +21,22 @@ struct Senders {
     of_lock: HashMap<(Bytes, u64), watch::Sender<()>>,
     /// The first receiver creates it, because the channel allocates all its places at once.
     of_all: Option<broadcast::Sender<(Bytes, u64)>>,
+    reports: u64,
     is_closed: bool,
 }
 
 impl LostLocks {
-    /// Begins to watch a lock. The caller must then renew the lock: if the lock was lost before,
-    /// the renewal fails, and if it is lost later, the cluster sends a message.
+    /// Begins to watch a lock. If `reports` has risen since the lock was requested, the caller must
+    /// then renew it, because its loss may have been reported already.
     pub(crate) fn watch(&self, name: Bytes, token: u64) -> LossWatch {
         let key = (name, token);
         let loss = self.0.lock().of_lock.entry(key.clone()).or_default().subscribe();
         LossWatch { locks: self.clone(), key, loss: Some(loss) }
+    }
+
+    /// Returns the number of all reports so far.
+    pub(crate) fn reports(&self) -> u64 {
+        self.0.lock().reports
     }
 
     /// Returns a receiver of all later reports.
@@ -44,6 +50,7 @@ impl LostLocks {
 
     pub(super) fn report(&self, name: Bytes, token: u64) {
         let (mut senders, lock) = (self.0.lock(), (name, token));
+        senders.reports += 1;
         senders.of_lock.remove(&lock);
         if let Some(all) = &senders.of_all {
             // Sending fails if all receivers are dropped.

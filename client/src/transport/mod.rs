@@ -245,8 +245,8 @@ impl Transport {
         let error = tokio::select! {
             biased;
             () = self.closed.cancelled() => Error::Closed,
-            () = tokio::time::sleep(self.options.timeout.unwrap_or(Duration::MAX)) => Error::Timeout,
-            result = call => match result {
+            result = self.in_time(call) => match result.flatten() {
+                Err(Error::Timeout) => Error::Timeout,
                 Err(Error::InDoubt(why)) if !may_write => Error::Lost(why),
                 Err(error) if error.code() == Some(Code::ClusterDown) => {
                     self.multiplexer.note_cluster_down();
@@ -262,6 +262,15 @@ impl Transport {
             Error::Timeout if may_have_effect => Error::InDoubt("no reply arrived in time".to_owned()),
             error => error,
         })
+    }
+
+    /// Gives work that is no request the time limits of one.
+    pub(crate) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            output = work => Ok(output),
+            () = self.retrier.time_limit(&self.multiplexer, ShardId(0), Duration::ZERO, false) => Err(Error::Timeout),
+        }
     }
 
     /// For work that outlasts outages: pauses after an error that may pass by itself, and returns

@@ -102,6 +102,14 @@ impl Multiplexer {
         self.shards.store(shards, Ordering::Relaxed);
     }
 
+    /// Returns how long no node has served this client in a shard, or in shard 0, which each
+    /// connection needs. It is zero while a node does.
+    pub(super) fn outage_time(&self, shard: ShardId) -> Duration {
+        let mut pending = self.pending.lock();
+        let time_of = |shard| pending.needs_session(shard).then(|| pending.session(shard).time_closed());
+        [ShardId(0), shard].map(time_of).into_iter().flatten().max().unwrap_or_default()
+    }
+
     pub(super) async fn wait_for_session(&self, shard: ShardId) {
         loop {
             let opened = self.session_opened.notified();
@@ -192,6 +200,10 @@ impl Multiplexer {
 
     pub(super) fn is_bound(&self) -> bool {
         self.pending.lock().is_bound()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.pending.lock().is_closed()
     }
 
     pub(super) fn may_move(&self) -> bool {

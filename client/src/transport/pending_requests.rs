@@ -223,6 +223,10 @@ impl PendingRequests {
         self.is_bound
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
     /// Returns whether the connection can end now without a loss for any caller.
     pub(super) fn may_move(&self) -> bool {
         !self.is_bound && !self.is_closed && self.requests.values().all(|entry| !entry.is_sent)

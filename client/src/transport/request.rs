@@ -42,6 +42,9 @@ pub(crate) struct Request {
     pub(crate) cancel: Option<CancellationToken>,
     /// The BUSY of a full disk is final, because the sender decides how long it waits for room.
     pub(crate) reports_full_disk: bool,
+    /// An outage ends the request only after `Options::timeout`. An earlier error would make a job
+    /// run again.
+    pub(crate) is_of_job: bool,
     /// Replaces the database of the connection for this request.
     pub(crate) database: Option<u8>,
 }
@@ -71,6 +74,7 @@ impl Request {
             wait: Duration::ZERO,
             cancel: None,
             reports_full_disk: false,
+            is_of_job: false,
             database: None,
         }
     }

@@ -4,6 +4,7 @@
 //! earlier attempt of the same write may have reached the cluster, the call never returns such an
 //! error. It retries in the same session, or it fails with `InDoubt`.
 
+use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Failure, Reply};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Sleep, sleep};
+use tracing::debug;
 
 use super::backoff::Backoff;
 use super::brake::Brake;
@@ -19,21 +21,27 @@ use super::multiplexer::{Multiplexer, Seq};
 use super::pending_requests::{Call, EarlierAttempts};
 use super::places::Places;
 use super::request::{Request, RetryPolicy};
+use crate::clock::now;
 use crate::error::Error;
 use crate::options::Options;
+
+const OUTAGE_MAX_MIN: Duration = Duration::from_secs(1);
 
 /// Runs calls within the client's limits on their number and their time.
 #[derive(Debug)]
 pub(super) struct Retrier {
     timeout: Option<Duration>,
     retry_for: Duration,
+    /// Also a client that never retries may take this time to reconnect.
+    outage_max: Duration,
     places: Places,
     brake: Arc<Brake>,
 }
 
 impl Retrier {
     pub(super) fn new(options: &Options, brake: Arc<Brake>) -> Self {
-        Self { timeout: options.timeout, retry_for: options.retry, places: Places::new(), brake }
+        let outage_max = options.retry.max(options.silence).max(OUTAGE_MAX_MIN);
+        Self { timeout: options.timeout, retry_for: options.retry, outage_max, places: Places::new(), brake }
     }
 
     /// Fails the calls that wait for a place, and all later ones.
@@ -45,14 +53,36 @@ impl Retrier {
     pub(super) async fn send(&self, multiplexer: &Multiplexer, request: Request) -> Result<Reply, Error> {
         request.check_size().map_err(Error::Refused)?;
         let call = Call::new(request);
-        let Some(limit) = self.timeout else { return self.send_with_retries(multiplexer, &call).await };
-        let limit = limit.saturating_add(call.request.wait);
-        match timeout(limit, self.send_with_retries(multiplexer, &call)).await {
-            Ok(result) => result,
-            Err(_) if call.request.retry_policy != RetryPolicy::Read && call.may_have_effect() => {
-                Err(Error::InDoubt(format!("no reply arrived within {limit:?}")))
-            }
-            Err(_) => Err(Error::Timeout),
+        let Request { shard, wait, is_of_job, retry_policy, .. } = call.request;
+        let begun_at = now();
+        tokio::select! {
+            biased;
+            result = self.send_with_retries(multiplexer, &call) => return result,
+            () = self.time_limit(multiplexer, shard, wait, is_of_job) => {}
+        }
+        if retry_policy != RetryPolicy::Read && call.may_have_effect() {
+            return Err(Error::InDoubt(format!("no reply arrived within {:.1?}", now() - begun_at)));
+        }
+        Err(Error::Timeout)
+    }
+
+    /// Completes after `Options::timeout`, or when no node has served the client for
+    /// `Options::retry`. The command's own `wait` is added to both.
+    pub(super) async fn time_limit(
+        &self,
+        multiplexer: &Multiplexer,
+        shard: ShardId,
+        wait: Duration,
+        is_of_job: bool,
+    ) {
+        let Some(timeout) = self.timeout else { return pending().await };
+        let (begun_at, timeout) = (now(), timeout.saturating_add(wait));
+        let outage_max = if is_of_job { Duration::MAX } else { self.outage_max.saturating_add(wait) };
+        let mut rest = timeout.min(outage_max);
+        while !rest.is_zero() {
+            sleep(rest).await;
+            let until_timeout = timeout.saturating_sub(now() - begun_at);
+            rest = until_timeout.min(outage_max.saturating_sub(multiplexer.outage_time(shard)));
         }
     }
 
@@ -115,6 +145,7 @@ impl Retrier {
             if is_final || retry_deadline.is_elapsed() || self.retry_for.is_zero() {
                 return Err(final_error(request, earlier, failure));
             }
+            debug!(cause = %failure, "retrying a request");
             if in_doubt && request.retry_policy == RetryPolicy::InSession {
                 multiplexer.suspend_session(request.shard);
             }

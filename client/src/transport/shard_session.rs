@@ -10,9 +10,13 @@
 //!   cluster would reject the request.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::CLIENT_WINDOW;
+use tokio::time::Instant;
+
+use crate::clock::now;
 
 #[derive(Debug, Default, Clone, Copy)]
 enum State {
@@ -29,6 +33,8 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct ShardSession {
     state: State,
+    /// When the session was open for the last time.
+    closed_at: Option<Instant>,
     /// Sequence numbers of requests whose outcome the caller does not know yet.
     pending_seqs: BTreeSet<u64>,
     last_seq: u64,
@@ -86,11 +92,20 @@ impl ShardSession {
         self.state = State::Open(id);
     }
 
+    /// Returns how long the session has not been open.
+    pub(super) fn time_closed(&self) -> Duration {
+        self.closed_at.map_or(Duration::MAX, |closed_at| now() - closed_at)
+    }
+
     pub(super) fn suspend(&mut self) {
+        if self.is_open() {
+            self.closed_at = Some(now());
+        }
         self.state = self.id().map_or(State::Absent, State::Suspended);
     }
 
     pub(super) fn ended(&mut self) {
+        self.suspend();
         self.state = State::Absent;
     }
 

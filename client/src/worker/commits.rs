@@ -20,7 +20,7 @@ use super::rules::outcome::Outcome;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::mistakes::{ClientLocks, RunningJob, publication};
+use crate::mistakes::{ClientLocks, Grant, RunningJob, publication};
 use crate::polling::started;
 use crate::transaction::Transaction;
 use crate::transport::{Backoff, Transport, is_temporary};
@@ -30,6 +30,10 @@ pub(crate) type ExecResult = Result<Option<Vec<Reply>>, Error>;
 impl RunningJob for Delivery {
     fn client_locks(&self) -> &Mutex<ClientLocks> {
         &self.client_locks
+    }
+
+    fn locks(&self, transport: &Transport) -> Vec<Grant> {
+        if transport.has_cluster_of(self.client().transport()) { self.locks.grants() } else { Vec::new() }
     }
 
     fn check_publication(&self, transport: &Transport, new: &Pub) -> Result<(), Error> {
@@ -90,7 +94,7 @@ impl Delivery {
             }
             *count += 1;
         }
-        transaction.reports_full_disk = true;
+        transaction.is_of_worker = true;
         Ok(transaction)
     }
 
@@ -232,7 +236,5 @@ pub(crate) fn is_from_handler(error: &Error, handler_commands: usize) -> bool {
 
 /// Lets a transaction commit only while the locks are held, and release them.
 pub(crate) fn releasing(transaction: Transaction, locks: &[KeptLock]) -> Transaction {
-    locks
-        .iter()
-        .fold(transaction, |transaction, lock| transaction.unlock(lock.held().name().clone(), lock.token()))
+    locks.iter().fold(transaction, |transaction, lock| transaction.unlock(lock.name().clone(), lock.token()))
 }

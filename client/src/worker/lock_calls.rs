@@ -64,7 +64,7 @@ impl Delivery {
         let delivery = Arc::clone(self);
         let locking = self.run().client.run_to_end(true, |client, abandoned| async move {
             let ttl = options.ttl.unwrap_or(delivery.lease());
-            let claim = Claim::new(client, name.clone(), options.mode.for_owner(owner), ttl);
+            let claim = Claim::new(client, name.clone(), options.mode.for_owner(owner).ttl(ttl));
             delivery.take_lock(&name, claim, options, &abandoned).await
         });
         self.locks.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
@@ -145,7 +145,7 @@ impl Delivery {
 
     pub(super) async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
         for lock in locks {
-            if Box::pin(self.client().is_held(lock.held().name().clone(), lock.token())).await == Ok(false) {
+            if Box::pin(self.client().is_held(lock.name().clone(), lock.token())).await == Ok(false) {
                 return true;
             }
         }

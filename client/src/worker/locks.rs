@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
+use crate::mistakes::Grant;
 
 pub(crate) struct JobLocks {
     pub(crate) over: CancellationToken,
@@ -39,7 +40,7 @@ pub(super) struct Locks {
 
 impl Locks {
     pub(super) fn token(&self, name: &Bytes, wanted: Mode) -> Result<Option<u64>, Error> {
-        match self.held.iter().find(|(kept, _)| kept.held().name() == name) {
+        match self.held.iter().find(|(kept, _)| kept.name() == name) {
             Some((_, mode)) if *mode != wanted => Err(Error::Usage(
                 "the job holds this lock in another mode; use the same mode in each call".into(),
             )),
@@ -76,6 +77,10 @@ impl JobLocks {
     /// Returns whether `Job::lock` has failed with this error.
     pub(crate) fn is_lock_error(&self, error: &Error) -> bool {
         self.locks.lock().last_error.as_ref() == Some(error)
+    }
+
+    pub(super) fn grants(&self) -> Vec<Grant> {
+        self.locks.lock().held.iter().map(|(kept, _)| (kept.name().clone(), kept.token())).collect()
     }
 
     pub(crate) fn take(&self) -> Vec<KeptLock> {

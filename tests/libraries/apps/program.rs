@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -190,7 +189,6 @@ async fn obey(
     job: &JobContext,
     body: &str,
 ) -> Result<String, BoxError> {
-    static OWNERS: AtomicU64 = AtomicU64::new(0);
     let [verb, argument, rest] = split(body);
     let read = async |key: &str| {
         Ok::<_, BoxError>(String::from_utf8(
@@ -211,8 +209,7 @@ async fn obey(
             return obey_all(durable, job, &rest).await;
         }
         "under" => {
-            let owner = format!("{} {}", std::process::id(), OWNERS.fetch_add(1, Ordering::Relaxed));
-            let lock = job.client().lock(argument, Lock::owned_by(owner).wait(HOUR)).await?.ok_or(FAILURE)?;
+            let lock = job.client().lock(argument, Lock::default().wait(HOUR)).await?.ok_or(FAILURE)?;
             let result = obey_all(durable, job, &rest).await;
             lock.unlock().await?;
             return result;

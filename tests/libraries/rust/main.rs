@@ -1,9 +1,15 @@
-//! Tests of tasks in the Rust library, each with a node of its own.
+//! Tests of the Rust library, each with a node of its own.
 //!
 //! `QUORATE_SERVER_BINARY=$PWD/target/debug/quorate-server cargo test --workspace --test tasks`
 
+mod computed_keys;
 mod guide;
 mod handles;
+mod keys;
+mod locks;
+mod outages;
+mod prefixes;
+mod proxy;
 mod schedules;
 mod searches;
 mod setup;

@@ -36,6 +36,15 @@ pub(crate) fn wait_until(mut is_reached: impl AsyncFnMut() -> bool) -> impl Futu
     })
 }
 
+/// Polls `future` until `condition` completes, and then drops it.
+pub(crate) async fn drop_when(future: impl Future, condition: impl Future) {
+    tokio::select! {
+        biased;
+        _ = future => panic!("the future has ended by itself"),
+        _ = condition => {}
+    }
+}
+
 /// The events of this thread, with their spans. `#[tokio::test]` runs all tasks on one thread.
 pub(crate) struct Logs {
     buffer: Buffer,

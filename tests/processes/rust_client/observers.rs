@@ -33,7 +33,7 @@ async fn candidates_lead_in_their_order_and_a_cancelled_one_withdraws() {
     let (client, other) = (connect(&cluster, follower).await, connect(&cluster, follower % 3 + 1).await);
     let mut leaders = client.follow_leader("mailer");
     assert_eq!(next_leader(&mut leaders).await, None);
-    let mut first = client.campaign("mailer", "host 1:80", TTL).await.expect("the lock is free");
+    let first = client.campaign("mailer", "host 1:80", TTL).await.expect("the lock is free");
     assert_eq!(next_leader(&mut leaders).await, Some(("host 1:80".to_owned(), first.token())));
     let cancelled = campaign(&client, "cancelled");
     await_waiters(&other, 1).await;
@@ -70,8 +70,11 @@ async fn members_have_the_owner_names_of_the_other_libraries() {
     assert_eq!(addresses().await, ["rust:80"]);
     let owner = client.lock_info("api").await.expect("a reply").holders.remove(0).owner;
     assert!(owner[..32].iter().all(u8::is_ascii_hexdigit) && &owner[32..] == b" rust:80", "{owner:?}");
+    let mut others = Vec::new();
     for owner in ["app/00ff python 1:80", "no-address"] {
-        assert!(client.lock("api", Lock::owned_by(owner).shared()).await.expect("a reply").is_some());
+        others.push(
+            client.lock("api", Lock::owned_by(owner).shared()).await.expect("a reply").expect("a grant"),
+        );
     }
     assert_eq!(addresses().await, ["rust:80", "python 1:80", ""]);
     assert_eq!(client.follow_leader("api").next().await, Ok(None));

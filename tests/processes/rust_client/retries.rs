@@ -223,15 +223,15 @@ async fn sent_writes_are_in_doubt_if_the_session_ends_between_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_of_a_connection_fail_with_the_reason_for_its_end() {
     let (client, listener, mut peer) = begin(Options::default()).await;
-    let lock = |how: Lock| {
-        let client = client.clone();
-        tokio::spawn(async move { client.lock("l", how).await.map(|held| held.map(|held| held.token())) })
-    };
-    let mine = lock(Lock::owned_by_connection().wait(Duration::from_secs(60)));
-    assert_eq!(peer.expect("LOCK l WAIT 60000 NOTIFY").client, None);
-    let named = lock(Lock::owned_by("me").wait(Duration::from_secs(60)));
+    let caller = client.clone();
+    let mine = tokio::spawn(async move { caller.call(["LOCK", "l", "WAIT", "60000"]).await });
+    assert_eq!(peer.expect("LOCK l WAIT 60000").client, None);
+    let (caller, how) =
+        (client.clone(), Lock::owned_by("me").ttl(Duration::from_hours(1)).wait(Duration::from_secs(60)));
+    let named =
+        tokio::spawn(async move { Ok::<_, Error>(caller.lock("l", how).await?.map(|held| held.token())) });
     assert_eq!(
-        peer.expect("LOCK l OWNER me WAIT 60000 NOTIFY").client,
+        peer.expect("LOCK l OWNER me TTL 3600000 WAIT 60000 NOTIFY").client,
         None,
         "a LOCK that may wait is sent without a session"
     );
@@ -241,7 +241,7 @@ async fn requests_of_a_connection_fail_with_the_reason_for_its_end() {
     let mut peer = Peer::accept(&listener);
     for _ in 0..2 {
         let (line, request) = peer.receive();
-        let known = [("SESSION RESUME 640", 640), ("LOCK l OWNER me WAIT ", 9)];
+        let known = [("SESSION RESUME 640", 640), ("LOCK l OWNER me TTL 3600000 WAIT ", 9)];
         let (_, number) = known
             .into_iter()
             .find(|(known, _)| line.starts_with(known))

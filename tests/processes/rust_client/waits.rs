@@ -4,7 +4,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Fetch, Filled, Lock, Publish, TopicSettings};
+use quorate_client::{Client, Fetch, Lock, Publish, TopicSettings};
 use quorate_harness::metrics::metric;
 use quorate_harness::{Cluster, releases};
 
@@ -38,7 +38,7 @@ fn start() -> Cluster {
 async fn check_waits_for_locks(client: &Client) {
     let holder = || Lock::owned_by("holder").ttl(HOUR).wait(HOUR);
     let held = client.lock("l", holder()).await.expect("a reply").expect("it is free");
-    for lock in [Lock::owned_by("me").wait(HOUR), Lock::owned_by_connection().wait(HOUR)] {
+    for lock in [Lock::owned_by("me").wait(HOUR), Lock::default().wait(HOUR)] {
         drop_when(client.lock("l", lock.clone()), lock_waiters(client, 1)).await;
         lock_waiters(client, 0).await;
         let stopped = in_time(client.lock_until("l", lock, lock_waiters(client, 1))).await;
@@ -88,14 +88,15 @@ async fn what_a_dropped_wait_has_got_is_given_back() {
     drop(campaign);
     until(async || other.lock_info("l").await.expect("a reply").holders.is_empty()).await;
 
-    let time = Duration::from_secs(60);
-    assert_eq!(other.get_or_lead("k", time).await, Ok(Filled::Lead));
-    let mut fill = Box::pin(client.get_or_lead("k", time));
-    drop_when(&mut fill, client.get("x")).await;
-    assert_eq!(other.cancel_lead("k").await, Ok(()));
-    drop(fill);
-    let next = tokio::time::timeout(time / 2, other.get_or_lead("k", time)).await;
-    assert_eq!(next, Ok(Ok(Filled::Lead)), "the turn has come back before its time is over");
+    let fill = ["GETV", "k", "FILL", "60000"];
+    let lead = Reply::Array(vec![Reply::Nil, Reply::Int(0), Reply::Int(1)]);
+    assert_eq!(other.call(fill).await, Ok(lead.clone()));
+    let mut waiting = Box::pin(client.call(fill));
+    drop_when(&mut waiting, client.get("x")).await;
+    assert_eq!(other.call(["CANCEL", "FILL", "k"]).await, Ok(Reply::OK));
+    drop(waiting);
+    let next = tokio::time::timeout(Duration::from_secs(30), other.call(fill)).await;
+    assert_eq!(next, Ok(Ok(lead)), "the turn has come back before its time is over");
 }
 
 #[tokio::test]
@@ -121,7 +122,7 @@ async fn a_member_returns_until_it_leaves_or_joins_again() {
     };
     let mut former = Vec::new();
     for _ in 0..2 {
-        let mut member = client.join("api", "me", HOUR).await.expect("a member");
+        let member = client.join("api", "me", HOUR).await.expect("a member");
         assert_eq!(tokens().await, [member.token()]);
         assert_eq!(client.force_unlock("api").await, Ok(1));
         in_time(member.lost()).await;

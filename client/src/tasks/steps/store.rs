@@ -378,8 +378,11 @@ impl StepStore {
 
     /// Needs no session, because the name of an entry makes a repetition harmless.
     async fn send(&self, words: Vec<Bytes>) -> Result<Reply, TaskError> {
-        let request =
-            Request { reports_full_disk: true, ..Request::of_words(words, RetryPolicy::Repeatable) };
+        let request = Request {
+            reports_full_disk: true,
+            is_of_job: true,
+            ..Request::of_words(words, RetryPolicy::Repeatable)
+        };
         match self.until_room(|| self.lease.client().transport().send(request.clone())).await {
             Ok(reply) => Ok(reply),
             Err(error) => Err(self.end_with(error).await),

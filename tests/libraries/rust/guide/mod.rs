@@ -1,35 +1,36 @@
-//! Runs each program of docs/coding/rust.md as a process, on a node with four shards, and compares
-//! its output with the page. The programs are modules of this test binary, which starts itself
-//! again, so that they need no builds of their own.
-#![allow(clippy::print_stdout, reason = "the programs of the guide print")]
+//! Runs each Rust program of docs/coding as a process, and compares its output with the page. The
+//! programs are modules of this test binary, which starts itself again, so that they need no builds
+//! of their own.
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the programs of the guides print")]
 
 mod children;
+mod computed_key;
+mod election;
 mod first;
+mod instance;
+mod keys;
+mod limiter;
+mod lock;
+mod lock_in_axum;
+mod nested_locks;
+mod pages;
+mod program;
+mod registry;
 mod results;
 mod saga;
+mod settings;
 mod shutdown;
 mod tenants;
 mod testing;
 
-use std::io::{BufRead, BufReader};
-use std::process::{self, Child, Command, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
-use std::{env, fs, thread};
 
-use quorate_client::testing::TestNode;
+use quorate_client::{Lock, Set, Ttl};
 
-const PAGE: &str = include_str!("../../../../docs/coding/rust.md");
-const IS_PROGRAM: &str = "GUIDE_PROGRAM";
+use crate::support::{HOUR, wait_until};
+use program::{Program, response, send};
 
-/// Returns the text of the page from the end of a module's program to the next heading.
-fn text_after(module: &str) -> &'static str {
-    let path = format!("{}/guide/{module}.rs", env!("CARGO_MANIFEST_DIR"));
-    let source = fs::read_to_string(&path).expect("the module exists");
-    let block = format!("```rust{}```", &source[source.find("\nuse ").expect("it has imports")..]);
-    let (_, rest) = PAGE.split_once(&block).unwrap_or_else(|| panic!("the guide differs from {path}"));
-    rest.split("\n## ").next().unwrap_or_default()
-}
+const INSTANCE: &str = "services/api/10.0.0.7:8080";
 
 /// In the pattern, `…` stands for any text.
 fn matches(pattern: &str, line: &str) -> bool {
@@ -38,82 +39,11 @@ fn matches(pattern: &str, line: &str) -> bool {
         .is_some_and(|rest| rest.char_indices().any(|(at, _)| matches(pattern, &rest[at..])))
 }
 
-struct Program {
-    process: Child,
-    lines: Receiver<String>,
-    /// The output that the page shows.
-    shown: Vec<&'static str>,
-    node: TestNode,
-}
-
-impl Program {
-    /// Starts the test with the module's name in a new process. There, this call runs `main`.
-    fn start(module: &str, main: fn() -> anyhow::Result<()>) -> Self {
-        if env::var_os(IS_PROGRAM).is_some() {
-            main().expect("the program succeeds");
-            process::exit(0);
-        }
-        let (_, output) = text_after(module).split_once("```text\n").expect("the page shows an output");
-        let shown = output.lines().take_while(|&line| line != "```").collect();
-        let node = TestNode::start_with(["--shards=4"]);
-        let mut process = Command::new(env::current_exe().expect("the test has a path"))
-            .args(["--quiet", "--nocapture", "--exact", &format!("guide::{module}")])
-            .env_clear()
-            .envs([(IS_PROGRAM, "1"), ("NO_COLOR", "1"), ("QUORATE_URL", node.url())])
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the test can start itself");
-        let output = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let (sender, lines) = mpsc::channel();
-        thread::spawn(move || {
-            let mut own = output.map_while(Result::ok).skip_while(|line| line != "running 1 test").skip(1);
-            own.try_for_each(|line| sender.send(line))
-        });
-        Self { process, lines, shown, node }
-    }
-
-    fn line(&self) -> Option<String> {
-        let line = self.lines.recv_timeout(Duration::from_secs(30));
-        assert_ne!(line, Err(RecvTimeoutError::Timeout), "the program hangs");
-        line.ok()
-    }
-
-    /// Returns all lines. With a signal, it stops the program after the first line.
-    fn output(&mut self, signal: Option<&str>) -> Vec<String> {
-        let mut lines = Vec::from_iter(self.line());
-        if let Some(signal) = signal {
-            let kill = format!("kill -s {signal} {}", self.process.id());
-            assert!(Command::new("sh").args(["-c", &kill]).status().expect("sh runs").success());
-        }
-        lines.extend(std::iter::from_fn(|| self.line()));
-        assert!(self.process.wait().expect("it has started").success(), "{lines:#?}");
-        lines
-    }
-
-    fn prints_what_is_shown(mut self) {
-        assert_eq!(self.output(None), self.shown);
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        _ = self.process.kill();
-        _ = self.process.wait();
-    }
-}
-
-#[test]
-fn each_program_of_the_page_is_a_module() {
-    let modules = ["children", "first", "results", "saga", "shutdown", "tenants", "testing"];
-    assert_eq!(PAGE.matches("```rust").count(), modules.map(text_after).len());
-}
-
 #[test]
 fn first() {
     let mut program = Program::start("first", first::MAIN);
     assert_eq!(program.output(Some("INT")), program.shown);
-    let revenue = async { program.node.client().await.get("{shop}revenue").await };
-    assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(revenue), Ok(Some("12".into())));
+    assert_eq!(program.beside(async |client| client.get("{shop}revenue").await), Ok(Some("12".into())));
 }
 
 #[test]
@@ -141,6 +71,112 @@ fn shutdown() {
     let mut program = Program::start("shutdown", shutdown::MAIN);
     let lines = program.output(Some("TERM"));
     // Further jobs may run before the signal arrives.
-    assert!(lines.iter().any(|line| matches(program.shown[0], line)), "{lines:#?}");
-    assert_eq!(lines.last().unwrap(), program.shown[1]);
+    assert!(lines.iter().any(|line| matches(&program.shown[0], line)), "{lines:#?}");
+    assert_eq!(lines.last(), program.shown.get(1));
+}
+
+#[test]
+fn lock() {
+    let lines =
+        ["I hold the lock with token 1", "the rival does not get it", "the rival holds it with token 2"];
+    Program::start("lock", lock::MAIN).prints_only(&lines);
+}
+
+#[test]
+fn nested_locks() {
+    Program::start("nested_locks", nested_locks::MAIN).prints_only(&["transferring"]);
+}
+
+#[test]
+fn lock_in_axum() {
+    let program = Program::start("lock_in_axum", lock_in_axum::MAIN);
+    let address = program.address();
+    program.beside(async |client| {
+        let waiters = async || client.lock_info("{shop}stock").await.unwrap().waiters.len();
+        let lock = client.lock("{shop}stock", Lock::default()).await.unwrap().unwrap();
+        let callers = Vec::from_iter((0..100).map(|_| send(&address, "POST /deliveries")));
+        wait_until(async || waiters().await == 100).await;
+        // The callers leave while the lock passes from one handler to the next.
+        lock.unlock().await.unwrap();
+        drop(callers);
+        let last = response(send(&address, "POST /deliveries"));
+        assert!(last.starts_with("HTTP/1.1 204"), "a lock has stayed for its lease: {last}");
+        let counts = client.get_many(["{shop}apples", "{shop}deliveries"]).await.unwrap();
+        assert!(counts[0].is_some() && counts[0] == counts[1]);
+    });
+}
+
+#[test]
+fn keys() {
+    Program::start("keys", keys::MAIN).prints_only(&["hello", "Ada has the plan free", "visit 1"]);
+}
+
+#[test]
+fn computed_key() {
+    Program::start("computed_key", computed_key::MAIN).prints_only(&[
+        "rendering",
+        "42 pages",
+        "42 pages",
+        "42 pages",
+    ]);
+}
+
+#[test]
+fn election() {
+    let mut program = Program::start("election", election::MAIN);
+    program.prints(&["waiting", "leading"]);
+    program.beside(async |client| {
+        wait_until(async || client.exists(["{plans}next"]).await == Ok(1)).await;
+        assert_eq!(client.force_unlock("{plans}scheduler").await, Ok(1));
+    });
+    program.prints(&["no longer leading", "waiting"]);
+    assert_eq!(program.output(Some("TERM")), ["leading"]);
+    assert_eq!(
+        program.beside(async |client| client.follow_leader("{plans}scheduler").next().await),
+        Ok(None)
+    );
+}
+
+#[test]
+fn settings() {
+    let program = Program::start("settings", settings::MAIN);
+    program.prints(&["5 uploads of 100 MB"]);
+    program.beside(async |client| client.set("config/uploads", "8", Set::default()).await).unwrap();
+    program.prints(&["8 uploads of 100 MB"]);
+    program.beside(async |client| client.set("config/megabytes", "200", Set::default()).await).unwrap();
+    program.prints(&["8 uploads of 200 MB"]);
+}
+
+#[test]
+fn instance() {
+    Program::start("instance", instance::MAIN).beside(async |client| {
+        for _ in 0..2 {
+            wait_until(async || client.get(INSTANCE).await == Ok(Some("zone=a".into()))).await;
+            assert!(
+                matches!(client.ttl(INSTANCE).await, Ok(Ttl::Left(left)) if left <= Duration::from_secs(10))
+            );
+            client.del([INSTANCE]).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn registry() {
+    let program = Program::start("registry", registry::MAIN);
+    program
+        .beside(async |client| client.set(INSTANCE, "zone=a", Set::default().expires_in(HOUR)).await)
+        .unwrap();
+    program.prints(&[&format!("up {INSTANCE} zone=a")]);
+    program.beside(async |client| client.expire(INSTANCE, Duration::from_millis(1)).await).unwrap();
+    program.prints(&[&format!("down {INSTANCE}")]);
+}
+
+#[test]
+fn limiter() {
+    let program = Program::start("limiter", limiter::MAIN);
+    let address = program.address();
+    let [allowed @ .., refused] = [(); 4].map(|()| response(send(&address, "GET /")));
+    assert!(allowed.iter().all(|text| text.ends_with("\r\n\r\nhello\n")), "{allowed:?}");
+    let seconds = refused.lines().find_map(|line| line.strip_prefix("retry-after: ")?.parse().ok());
+    assert!(refused.starts_with("HTTP/1.1 429") && matches!(seconds, Some(1..=20)), "{refused}");
 }

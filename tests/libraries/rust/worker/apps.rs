@@ -13,8 +13,8 @@ use quorate_client::{Client, Error, TopicSettings};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::fixture::{Handled, Job, MOMENT, ORDERS, PARTS, Shop, assert_like};
-use super::proxy::Proxy;
 use crate::handles::{assert_error, call};
+use crate::proxy::Proxy;
 use crate::support::{HOUR, soon, start, wait_until};
 
 /// With the body 0, the first attempt never ends. The result is the attempt and the failures.

@@ -9,7 +9,6 @@ mod fixture;
 mod locks;
 mod plain;
 mod presence;
-mod proxy;
 mod round_trips;
 mod runs;
 mod steps;

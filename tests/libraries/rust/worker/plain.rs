@@ -7,7 +7,7 @@ use quorate_client::{Client, Fetch, Job, JobLock, Lock, Publish, Set};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
-use super::proxy::Proxy;
+use crate::proxy::Proxy;
 use crate::support::{HOUR, soon, start, wait_until};
 
 /// Returns a job whose handler never ends.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_client::tasks::{JobFilter, JobState, Submit};
 
 use super::fixture::{MOMENT, ORDERS, PARTS, Shop};
-use super::proxy::Proxy;
+use crate::proxy::Proxy;
 use crate::support::{HOUR, soon, wait_until};
 
 #[tokio::test]

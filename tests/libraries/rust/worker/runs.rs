@@ -8,7 +8,7 @@ use quorate_client::{Fetch, Message};
 use tokio::sync::Semaphore;
 
 use super::fixture::{Handled, Job, MOMENT, ORDERS, PARTS, Shop, count, work_during};
-use super::proxy::Proxy;
+use crate::proxy::Proxy;
 use crate::support::{HOUR, wait_until};
 
 async fn hang_once(job: Job, _: u32) -> Handled {

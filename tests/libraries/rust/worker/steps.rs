@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use quorate_client::tasks::{BoxError, JobContext, Reject, Submit, TaskError};
 
 use super::fixture::{Handled, Job, MOMENT, ORDERS, PARTS, Shop, assert_like, count};
-use super::proxy::Proxy;
+use crate::proxy::Proxy;
 
 async fn attempt(step: JobContext) -> Result<u32, BoxError> {
     Ok(step.attempt())

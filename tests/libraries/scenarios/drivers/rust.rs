@@ -17,7 +17,6 @@ mod rust_tasks;
 mod shop;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_client::tasks::BoxError;
@@ -115,12 +114,9 @@ impl Activity {
         worker.run_until(self.stopped(), handler).await
     }
 
-    /// Returns `None` if the lock is lost at once.
+    /// Returns `None` if the lock is lost at once, or was not granted in time.
     async fn acquire(&self, ttl: Duration) -> Result<Option<KeptLock>, Error> {
-        static OWNERS: AtomicU64 = AtomicU64::new(0);
-        let owner = format!("{}:{}", std::process::id(), OWNERS.fetch_add(1, Ordering::Relaxed));
-        let lock = Lock::owned_by(owner).ttl(ttl).wait(TIME_LIMIT);
-        self.client.lock(self.name.clone(), lock).await?.ok_or(Error::Timeout)?.keep(ttl).await
+        self.client.lock(self.name.clone(), Lock::default().ttl(ttl).wait(TIME_LIMIT)).await
     }
 
     async fn contend(&self) -> Result<(), Error> {
@@ -140,7 +136,7 @@ impl Activity {
     }
 
     async fn hold(&self, ttl: Duration) -> Result<(), Error> {
-        let mut lock = self.acquire(ttl).await?.ok_or(Error::Timeout)?;
+        let lock = self.acquire(ttl).await?.ok_or(Error::Timeout)?;
         println!("held {} {}", self.name, lock.token());
         tokio::select! {
             _ = lock.lost() => println!("lost {}", self.name),

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_client::reply::Code;
-use quorate_client::{Client, Lock};
+use quorate_client::Client;
+use quorate_client::reply::{Code, Reply};
 use quorate_harness::millis;
 use quorate_harness::rng::Rng;
 
@@ -120,12 +120,14 @@ impl Locks {
     ) {
         let (at, ttl) = (rng.index(LOCKS), rng.between(800..2500));
         let wait = if rng.chance(500) { rng.between(100..1500) } else { 0 };
-        let how = Lock::owned_by(owner.to_owned()).ttl(Duration::from_millis(ttl));
+        // A guard would renew the lease, and release the lock.
+        let line = format!("LOCK {} TTL {ttl} WAIT {wait} OWNER", name(at));
+        let words: Vec<_> = line.split(' ').chain([owner]).map(str::to_owned).collect();
         let newest = self.newest();
         let sent = millis();
-        let held = match clients.at(worker).lock(name(at), how.wait(Duration::from_millis(wait))).await {
-            Ok(Some(held)) => held,
-            Ok(None) => {
+        let token = match clients.at(worker).call(words).await {
+            Ok(Reply::Int(token)) => token.unsigned_abs(),
+            Ok(_) => {
                 ledger.acknowledged(Operation::NotGranted);
                 ledger.served(ledger.shard_of(&name(at)));
                 return;
@@ -135,7 +137,7 @@ impl Locks {
                 return;
             }
         };
-        let (token, until) = (held.token(), sent + ttl);
+        let until = sent + ttl;
         self.granted(at, &Holder { owner: owner.to_owned(), token, until }, newest, ledger);
         ledger.acknowledged(Operation::Lock);
         ledger.served(ledger.shard_of(&name(at)));

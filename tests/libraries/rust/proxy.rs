@@ -11,17 +11,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Notify};
 
 #[derive(Default)]
-pub(super) struct Proxy {
+pub(crate) struct Proxy {
     /// Those that are open.
-    pub(super) connections: AtomicUsize,
-    pub(super) reply_bytes: AtomicUsize,
+    pub(crate) connections: AtomicUsize,
+    pub(crate) reply_bytes: AtomicUsize,
     /// No reply passes while a test holds this.
-    pub(super) replies: Mutex<()>,
-    pub(super) cut: Notify,
+    pub(crate) replies: Mutex<()>,
+    pub(crate) cut: Notify,
 }
 
 impl Proxy {
-    pub(super) async fn start(node: &TestNode) -> (Arc<Self>, Client) {
+    pub(crate) async fn start(node: &TestNode) -> (Arc<Self>, Client) {
+        let (proxy, address) = Self::listen(node).await;
+        (proxy, Connector::new([address]).prefer_leader(false).connect().await.expect("a client"))
+    }
+
+    /// Returns the proxy and its address.
+    pub(crate) async fn listen(node: &TestNode) -> (Arc<Self>, String) {
         let target = node.url().split('/').nth(2).expect("an address").to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -32,7 +38,7 @@ impl Proxy {
                 tokio::spawn(Arc::clone(&shared).relay(client, target.clone()));
             }
         });
-        (proxy, Connector::new([address]).prefer_leader(false).connect().await.expect("a client"))
+        (proxy, address)
     }
 
     async fn relay(self: Arc<Self>, client: TcpStream, target: String) -> io::Result<()> {

@@ -1,0 +1,28 @@
+//! Tests how long a client with default options waits for a cluster that has lost nodes.
+
+use std::time::Duration;
+
+use quorate_client::{Client, Set};
+use quorate_harness::Cluster;
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+async fn connect(cluster: &Cluster, first: usize) -> Client {
+    let addresses = (0..3).map(|n| cluster.address((first + n - 1) % 3 + 1).to_string());
+    Client::connect(addresses).await.expect("a node serves clients")
+}
+
+#[tokio::test]
+async fn calls_outlast_a_frozen_leader_and_give_up_without_a_majority() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader(1);
+    let client = connect(&cluster, leader).await;
+    cluster.signal(leader, Signal::STOP);
+    assert_eq!(client.incr("n", 1).await, Ok(1));
+
+    // The client uses the next node, which is now alone.
+    cluster.kill((leader + 1) % 3 + 1);
+    let calls = async { tokio::join!(client.set("k", "v", Set::default()), client.get("k")) };
+    let (write, read) = timeout(Duration::from_secs(25), calls).await.expect("no call waits for 30 s");
+    assert!(write.is_err() && read.is_err(), "{write:?} {read:?}");
+}
