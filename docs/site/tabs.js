@@ -2,7 +2,7 @@
 // host can show that too. The reader's choice holds for all examples, and for later visits.
 "use strict";
 (() => {
-  const LANGUAGES = ["Python", "TypeScript", "Go"];
+  const LANGUAGES = ["Python", "TypeScript", "Go", "Rust"];
   const STORAGE_KEY = "quorate-language";
   const tabs = [];
 
@@ -16,8 +16,8 @@
   }
 
   function show(language) {
-    for (const { button, panel } of tabs) {
-      const isShown = button.textContent === language;
+    for (const { button, panel, languages } of tabs) {
+      const isShown = button.textContent === (languages.includes(language) ? language : languages[0]);
       button.setAttribute("aria-selected", isShown);
       button.tabIndex = isShown ? 0 : -1;
       panel.hidden = !isShown;
@@ -40,20 +40,21 @@
     return made;
   }
 
-  // Returns the <details> of all languages, if an example begins with this element.
+  // Returns the <details> of its languages, if an example begins with this element. Only some examples have Rust.
   function exampleAt(first) {
     const parts = [];
     let part = first;
     for (const language of LANGUAGES) {
-      if (part?.querySelector(":scope > summary")?.textContent !== language) return null;
+      if (part?.querySelector(":scope > summary")?.textContent !== language) break;
       parts.push(part);
       part = part.nextElementSibling;
     }
-    return parts;
+    return parts.length > 0 ? parts : null;
   }
 
   function replaceWithTabs(parts) {
-    const buttons = LANGUAGES.map((language) => element("button", "tab", language));
+    const languages = LANGUAGES.slice(0, parts.length);
+    const buttons = languages.map((language) => element("button", "tab", language));
     const list = element("div", "tablist", ...buttons);
     list.setAttribute("aria-label", "Language");
     parts[0].before(list);
@@ -61,7 +62,7 @@
       const panel = element("div", "tabpanel", ...parts[at].querySelectorAll(":scope > :not(summary)"));
       panel.setAttribute("aria-label", button.textContent);
       parts[at].replaceWith(panel);
-      tabs.push({ button, panel });
+      tabs.push({ button, panel, languages });
 
       button.addEventListener("click", () => choose(button));
       button.addEventListener("keydown", (event) => {

@@ -1,10 +1,13 @@
 """The tests of the examples. Each runs in the three classes at the end."""
 
+import contextlib
 import functools
 import json
 import logging
 import re
+import signal
 import threading
+import time
 
 import quorate
 from nodes import PATIENCE, poll
@@ -527,14 +530,19 @@ class Locks(Helpers):
             self.finish(example, render=lose_lock)
         self.assertEqual(self.q.get_many(["{sales}north", "{sales}south"]), [b"NORTH", b"SOUTH"])
 
-    @runs("locks#choose-an-owner")
-    def test_two_locks_have_one_owner(self, example):
-        held = []
-        self.finish(
-            example, transfer=lambda: held.extend(map(self.holders, ("{bank}account:1", "{bank}account:2")))
-        )
+    @runs("locks#nested-locks")
+    def test_nested_locks_have_their_own_owners_and_end_a_deadlock(self, example):
+        accounts, held = ("{bank}account:1", "{bank}account:2"), []
+        self.finish(example, transfer=lambda: held.extend(map(self.holders, accounts)))
         (first,), (second,) = held
-        self.assertEqual((first["owner"], self.q.call("LOCKS")), (second["owner"], []))
+        self.assertNotEqual(first["owner"], second["owner"])
+
+        with self.q.lock(accounts[1]):
+            program = self.start(example, transfer=lambda: None)
+            program.until("the program waits", lambda: self.q.call("LOCKINFO", accounts[1])["waiting"])
+            self.assertRaises(quorate.DeadlockError, self.q.lock(accounts[0]).acquire)
+        program.wait()
+        self.assertEqual(self.q.call("LOCKS"), [])
 
     @runs("locks#many-readers-one-writer", "locks#at-most-n-workers")
     def test_locks_with_several_holders(self, shared, slots):
@@ -559,10 +567,53 @@ class Keys(Helpers):
         self.finish(invalidate)
         self.assertEqual(self.q.get("price:tea"), b"500")
 
-    @runs("keys#live-configuration")
-    def test_a_hash_is_followed(self, example):
-        self.start(example).until_printed(example.output[0])
-        self.q.call(*re.search(r"`quorate (HSET .*?)`", example.section)[1].split())
+
+class Configuration(Helpers):
+    @runs("configuration#follow-your-settings")
+    def test_safety_of_settings_that_change_during_a_failover(self, example):
+        kill_leader = self.aim_at_leader("config/megabytes")
+        first, second = re.findall(r"`quorate (SET .*?)`", example.section)
+        follower = self.start(example)
+        follower.until_printed(example.output[0])
+        self.q.call(*first.split())
+        follower.until_printed(example.output[1])
+        kill_leader()
+        self.q.call(*second.split())
+
+    @runs("configuration#register-an-instance", "configuration#follow-the-registry")
+    def test_an_instance_is_listed_once_and_until_its_key_expires(self, register, follow):
+        def version():
+            return self.q.get_versioned(key).version
+
+        key = follow.output[0].split()[1]
+        follower, instance = self.start(follow), self.start(register)
+        follower.until_printed("up")
+        first = version()
+        instance.until("a heartbeat", lambda: version() != first)
+        instance.kill()
+        self.assertLessEqual(self.q.ttl(key), 10)
+        self.q.expire(key, 0.1)
+
+
+class RateLimits(Helpers):
+    @runs("rate-limits#limit-http-callers")
+    def test_the_fourth_request_is_refused_and_an_outage_is_no_refusal(self, example):
+        def first_status():
+            with contextlib.suppress(ConnectionRefusedError):
+                return self.probe("/")
+
+        begun_at = time.monotonic()
+        self.start(example)
+        statuses = [poll("the server listens", first_status), self.probe("/"), self.probe("/")]
+        refusal = self.request("/")
+        self.assertEqual([*statuses, refusal.status], [200, 200, 200, 429])
+        shown = int(re.search(r"Retry-After: (\d+)", example.section)[1])
+        self.assertTrue(shown - (time.monotonic() - begun_at) <= int(refusal.headers["Retry-After"]) <= shown)
+
+        self.q.delete("api:127.0.0.1")
+        self.assertEqual(self.probe("/"), 200)
+        self.cluster.nodes[0].signal(signal.SIGKILL)
+        self.assertEqual(self.probe("/"), 503)
 
 
 class Elections(Helpers):
@@ -611,7 +662,20 @@ class Elections(Helpers):
         observer.until_printed("the colour is white", times=2)
 
 
-class Guides(Clients, SendJobs, RunJobs, PlainTopics, ExactlyOnce, Steps, Tenants, Locks, Keys, Elections):
+class Guides(
+    Clients,
+    SendJobs,
+    RunJobs,
+    PlainTopics,
+    ExactlyOnce,
+    Steps,
+    Tenants,
+    Locks,
+    Keys,
+    Configuration,
+    RateLimits,
+    Elections,
+):
     pass
 
 

@@ -154,7 +154,7 @@ class Stage(unittest.TestCase):
         self.cluster = Cluster(self._server, *flags, size=size, shards=SHARDS)
         self.addCleanup(self.cluster.close)
         self._nodes = list(self.cluster.nodes)
-        self._health_address = f"127.0.0.1:{free_port()}"
+        self._http_address = f"127.0.0.1:{free_port()}"
         self.q = quorate.connect(self._url(), strict=True)
         self.addCleanup(self.q.close)
 
@@ -166,7 +166,8 @@ class Stage(unittest.TestCase):
     ) -> Program:
         """With `as_shown`, it must have printed what the page shows when the test ends."""
         variables = clean_environment() | {"QUORATE_URL": self._url(), "QUORATE_SERVER_BINARY": self._server}
-        variables["HEALTH_ADDRESS"] = self._health_address
+        variables["HTTP_ADDRESS"] = self._http_address
+        variables["HTTP_PORT"] = self._http_address.partition(":")[2]
         if functions:
             outside = _Outside(functions)
             in_thread(lambda: outside.serve_forever(0.02))
@@ -222,11 +223,15 @@ class Stage(unittest.TestCase):
         run(Path(self._server).with_name("quorate"), f"--server={node.address}", "snapshot", "save", backup)
         return restore
 
-    def probe(self, path: str) -> int:
-        """Returns the HTTP status from the app that has a health address."""
-        with contextlib.closing(http.client.HTTPConnection(self._health_address, timeout=PATIENCE)) as app:
+    def request(self, path: str) -> http.client.HTTPResponse:
+        """Returns the status and the headers from the program that listens on port 8080."""
+        with contextlib.closing(http.client.HTTPConnection(self._http_address, timeout=PATIENCE)) as app:
             app.request("GET", path)
-            return app.getresponse().status
+            with app.getresponse() as response:
+                return response
+
+    def probe(self, path: str) -> int:
+        return self.request(path).status
 
     def info(self, topic: str) -> dict[str, Any]:
         return dict(self.q.call("QINFO", topic) or {"messages": 0})
