@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_client::reply::{Code, Reply};
