@@ -98,7 +98,7 @@ impl Args {
                 let secret_file = target.secret_file.filter(|_| needs_trust || self.secret_file.is_some());
                 Target { login: None, secret_file, database: 0, ..target }
             }
-            None | Some(Verb::Other(_) | Verb::Import(_)) => target,
+            None | Some(Verb::Other(_) | Verb::Import(_) | Verb::Follow { .. }) => target,
             // The keys of schedules are in database 0, and the other commands use no keys.
             _ => Target { database: 0, ..target },
         };
@@ -180,6 +180,17 @@ pub(crate) enum Verb {
     },
     /// Run a program while holding a lock: quorate lock NAME -- PROGRAM ARGS…
     Lock(LockArgs),
+    /// Run a program while leading an election: quorate elect NAME -- PROGRAM ARGS…
+    Elect(ElectArgs),
+    /// Print a key, or all keys with a prefix, and then one line for each change.
+    Follow {
+        /// The key, or the prefix.
+        #[arg(value_parser = word())]
+        name: Bytes,
+        /// Follow all keys that begin with NAME.
+        #[arg(long)]
+        prefix: bool,
+    },
     /// Print shell completions.
     Completions {
         /// The shell.
@@ -455,6 +466,21 @@ pub(crate) struct LockArgs {
     words: Vec<OsString>,
     /// The program and its arguments. QUORATE_TOKEN contains the fencing token.
     #[arg(last = true, value_name = "PROGRAM")]
+    pub(crate) program: Vec<OsString>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ElectArgs {
+    /// The name of the election. The candidates lead in the order of their arrival.
+    pub(crate) name: OsString,
+    /// What observers see of this candidate while it leads. Default: the name of this machine.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) address: Option<String>,
+    /// The lease. If this machine fails, the next candidate leads after at most this time.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = |text: &str| milliseconds(text, LEASE_MIN_MS))]
+    pub(crate) ttl: u64,
+    /// The program and its arguments. QUORATE_TOKEN contains the fencing token.
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(crate) program: Vec<OsString>,
 }
 

@@ -3,8 +3,9 @@
 //! `lock` runs a program while it holds a lock, `member` changes the membership, `status` shows
 //! nodes and shards, `show` lists queues and locks, `job` and `queue` steer jobs, `snapshot` makes
 //! backups, `import` copies keys from Redis, and `user` and `secret` manage the access.
-//! `raw_command` sends any other command. `prompt` and `piped_input` read lines for a `session`.
-//! `output` prints results, `error` defines errors and exit codes.
+//! `follow` prints the changes of keys, and `raw_command` sends any other command. `prompt` and
+//! `piped_input` read lines for a `session`. `output` prints results, `error` defines errors and
+//! exit codes.
 //!
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
 //! error says what to do, and the exit code shows its kind (docs/reference/command-line.md).
@@ -19,6 +20,7 @@ mod ctrl_c;
 mod error;
 mod exposure;
 mod fields;
+mod follow;
 mod hints;
 mod identity;
 mod import;
@@ -71,6 +73,9 @@ use hints::Hints;
 use output::Screen;
 
 fn main() -> ExitCode {
+    if let Some(code) = lock::run_if_guard() {
+        return code;
+    }
     let args = Args::read();
     let screen = Screen::new(args.output);
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
@@ -147,6 +152,8 @@ async fn run_command(
             raw_command::once(cluster?, screen, lock.as_command()?).await
         }
         Verb::Lock(lock) => lock::run(cluster?, screen, &lock).await,
+        Verb::Elect(args) => lock::elect(cluster?, screen, &args).await,
+        Verb::Follow { name, prefix } => follow::run(cluster?, screen, name, prefix).await,
         Verb::Other(words) => {
             misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
             let advice = unknown_verbs::advice(&words);

@@ -37,7 +37,13 @@ pub(crate) async fn once(
                  run a program while the lock is held: quorate lock NAME -- PROGRAM",
             ));
         }
-        Ok(Command::Connection(Multi | Exec | Discard | Watch(_) | Unwatch) | Command::Op(Op::Strict)) => {
+        Ok(Command::Connection(Watch(_))) => {
+            return Err(CliError::usage(
+                "to see the changes of a key, use `quorate follow KEY` or `quorate follow --prefix PREFIX`; WATCH \
+                 belongs to a transaction, which needs all its commands in one run, as lines of input",
+            ));
+        }
+        Ok(Command::Connection(Multi | Exec | Discard | Unwatch) | Command::Op(Op::Strict)) => {
             return Err(CliError::usage(
                 "a transaction needs all its commands in one run; give them as lines of input: \
                  printf 'MULTI\\nSTRICT\\nINCR a\\nINCR b\\nEXEC\\n' | quorate",
@@ -121,6 +127,11 @@ pub(crate) async fn send(
                 return Err(CliError::internal("HELP has returned no lines"));
             };
             lines.iter().for_each(|line| screen.reply(line));
+            return Ok(());
+        }
+        Ok(Command::Op(Op::GetPrefix(_))) if words.len() == 2 && !screen.is_json() => {
+            let reply = ctrl_c.run(async { cluster.client().await?.call(words).await }).await?;
+            crate::follow::print_listing(screen, &reply);
             return Ok(());
         }
         Ok(Command::Op(_) | Command::Script(_)) => {

@@ -12,6 +12,9 @@ use crate::arguments::Args;
 
 /// Returns `None` for a command of the cluster, and for a word that resembles nothing.
 pub(crate) fn advice(words: &[OsString]) -> Option<String> {
+    if words.first()?.eq_ignore_ascii_case("get") && words.iter().any(|word| word == "--prefix") {
+        return Some("did you mean `quorate GETPREFIX PREFIX`?".to_owned());
+    }
     let word = words.first()?.to_str().filter(|word| find(word.as_bytes()).is_none())?.to_lowercase();
     let meant = match word.as_str() {
         "dev" | "init" | "check" | "restore" | "salvage" => format!("quorate-server {word}"),

@@ -46,6 +46,10 @@ fn why_not_done(op: &Op, reply: &Reply) -> Option<&'static str> {
         Op::AddToInbox(_) | Op::Reopen(_) => {
             (*reply == Reply::Nil, "the job is gone, or its inbox is closed")
         }
+        Op::RateLimit(_) => (
+            matches!(reply, Reply::Array(values) if values.first() == Some(&Reply::Int(0))),
+            "the rate limit is reached; the third number says after how many milliseconds to retry",
+        ),
         Op::RetryJobs(_) => (is_nothing, "no job was retried; `quorate job show` says why"),
         _ => return None,
     };

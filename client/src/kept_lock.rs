@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_protocol::reply::Code;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::Error;
@@ -124,6 +125,16 @@ impl KeptLock {
         // Not earlier, because this future may be dropped before it has sent anything.
         self.releases_on_drop = false;
         Ok(was_held)
+    }
+
+    /// Renews the lease now, for the command line, which must know when it ends. Returns false if
+    /// the lock is lost.
+    #[doc(hidden)]
+    pub async fn renew_once(&self, ttl: Duration) -> Result<bool, Error> {
+        match self.held.renew(ttl).await {
+            Err(error) if error.code() == Some(Code::NotOwner) => Ok(false),
+            renewed => renewed.map(|left| left.is_some()),
+        }
     }
 
     pub(crate) fn held(&self) -> &Arc<HeldLock> {

@@ -4,10 +4,12 @@ mod databases;
 mod dialog;
 mod exit_codes;
 mod finished_jobs;
+mod follow_and_elect;
 mod history;
 mod import;
 mod input;
 mod jobs;
+mod link;
 mod lock_descendants;
 mod problems;
 mod readiness;
@@ -260,11 +262,11 @@ fn a_program_runs_while_its_lock_is_held() {
     let output = run(Command::new("mkfifo").arg(&fifo), "");
     assert_eq!(output.code, Some(0), "{output:?}");
     let fifo = fifo.to_str().expect("the path is UTF-8").to_owned();
-    let words = ["lock", "db", "--owner", "job", "--ttl", "400ms", "--", "sh", "-c", script, &fifo];
+    let words = ["lock", "db", "--owner", "job", "--ttl", "2s", "--", "sh", "-c", script, &fifo];
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     for _ in 0..4 {
-        let output = run_cli(&cluster, &["lock", "db", "--wait", "300ms", "--", "true"]);
+        let output = run_cli(&cluster, &["lock", "db", "--wait", "1s", "--", "true"]);
         assert_eq!(output.code, Some(73), "{output:?}");
         assert!(output.err.contains("held by another owner"), "{output:?}");
     }
@@ -277,7 +279,7 @@ fn a_program_runs_while_its_lock_is_held() {
 fn a_program_ends_when_its_lock_is_lost() {
     let mut cluster = Cluster::start(1);
     let script = "trap 'echo ended; exit 3' TERM; echo up; while :; do sleep 0.05; done";
-    let words = ["lock", "db", "--owner", "job", "--ttl", "400ms", "--", "sh", "-c", script];
+    let words = ["lock", "db", "--owner", "job", "--ttl", "2s", "--", "sh", "-c", script];
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     assert_eq!(stdout(&cluster, &["UNLOCK", "db", "OWNER", "job"]), "1\n");
@@ -320,7 +322,7 @@ fn a_program_ends_when_its_lock_is_lost() {
     holder.read_until("ended");
     let (code, error) = holder.end();
     assert_eq!(code, Some(75), "{error}");
-    assert!(error.contains("no node replied before its lease expired"), "{error}");
+    assert!(error.contains("no node replied in time to renew its lease"), "{error}");
 }
 
 #[test]

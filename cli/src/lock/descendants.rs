@@ -13,18 +13,29 @@ pub(super) struct Descendants {
     /// What was below this process before the program, as after `tunnel & exec quorate lock …`.
     inherited: BTreeSet<Process>,
     known: BTreeSet<Process>,
+    /// The id of the guard, which stands between this process and the program.
+    guard: Option<u32>,
     adopts_orphans: bool,
 }
 
 impl Descendants {
     /// Must be called before the program starts.
     pub(super) fn follow() -> Self {
-        let mut new =
-            Self { inherited: BTreeSet::new(), known: BTreeSet::new(), adopts_orphans: adopt_orphans() };
+        let mut new = Self {
+            inherited: BTreeSet::new(),
+            known: BTreeSet::new(),
+            guard: None,
+            adopts_orphans: adopt_orphans(),
+        };
         // The program also runs without the list. The error is reported when the list is needed.
         let _ = new.refresh();
         new.inherited = std::mem::take(&mut new.known);
         new
+    }
+
+    /// Leaves the guard out of the list, but not its descendants.
+    pub(super) fn spare_guard(&mut self, id: u32) {
+        self.guard = Some(id);
     }
 
     /// Returns true if orphans are lost unless `refresh` is called often.
@@ -48,6 +59,7 @@ impl Descendants {
             found.extend(rest.extract_if(.., |row| row.parent == parent));
             next += 1;
         }
+        found.retain(|row| Some(row.process.id) != self.guard);
         self.known = found.iter().map(|row| row.process.clone()).collect();
         Ok(found)
     }

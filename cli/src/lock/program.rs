@@ -1,7 +1,7 @@
 //! The program that runs under a lock: waits for its end, and stops it with all its descendants.
 //!
-//! Invariant: only `reap` collects the program's exit status. Until then, no other process can get
-//! its id.
+//! Both `quorate` and the guard have such a value, so each can stop the program if the other dies.
+//! The guard is the program's parent, and collects its exit status.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,7 +9,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, wait};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, test_kill_process, wait};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 
@@ -18,7 +19,7 @@ use super::process_table::{self, Process};
 use super::signals;
 
 /// How long a process may run after SIGTERM before it gets SIGKILL. Also the wait after that.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For `Descendants::needs_polling`.
 const RUN_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +38,22 @@ impl Program {
         Ok(Self { id: command.spawn()?.id(), status: None, child_ended, descendants })
     }
 
-    /// Waits for the end of the program itself.
+    pub(super) fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// Says that the started process is the guard, and that the program has this id.
+    pub(super) fn continue_as(&mut self, id: u32) {
+        self.descendants.spare_guard(std::mem::replace(&mut self.id, id));
+    }
+
+    /// Takes the exit status that the guard has collected.
+    pub(super) fn note_end(&mut self, status: ExitStatus) {
+        self.status = Some(status);
+    }
+
+    /// Waits for the end of the program itself. While the program has a guard, this only follows
+    /// its descendants and its process group, and does not return.
     pub(super) async fn wait(&mut self) -> ExitStatus {
         loop {
             self.reap();
@@ -53,6 +69,14 @@ impl Program {
             if self.has_left_process_group() {
                 let _ = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw()));
             }
+        }
+    }
+
+    /// Collects the orphans that end after the program. Does not return.
+    pub(super) async fn reap_orphans(&mut self) {
+        loop {
+            self.reap();
+            let _ = timeout(RUN_POLL_INTERVAL, self.child_ended.recv()).await;
         }
     }
 
@@ -75,29 +99,42 @@ impl Program {
     /// Sends a signal to the program alone.
     pub(super) fn signal(&mut self, signal: Signal) {
         self.note_descendants();
-        if self.status.is_none() {
+        if self.is_running() {
             send(self.id, signal);
         }
     }
 
-    /// Stops the program and its descendants. An error says what may still run.
-    pub(super) async fn stop_all(&mut self) -> Result<(), String> {
-        let mut list_error = None;
-        for signal in [Signal::TERM, Signal::KILL] {
-            let stop = async {
-                list_error = self.signal_until_gone(signal).await.err();
-                // The list may also hide the program, if that has changed its user.
-                self.signal(signal);
-                self.wait().await
-            };
-            if timeout(STOP_TIMEOUT, stop).await.is_ok() {
-                let text = |error| format!("cannot list the processes that the program has started: {error}");
-                return list_error.map(text).map_or(Ok(()), Err);
-            }
+    /// Stops the program and its descendants: with SIGTERM, and after `grace` with SIGKILL. An
+    /// error says what may still run.
+    pub(super) async fn stop_all(&mut self, grace: impl Future<Output = ()>) -> Result<(), String> {
+        let stopped = tokio::select! {
+            biased;
+            listed = self.stop_with(Signal::TERM) => Ok(listed),
+            () = grace => timeout(STOP_TIMEOUT, self.stop_with(Signal::KILL)).await,
+        };
+        if let Ok(listed) = stopped {
+            return listed
+                .map_err(|error| format!("cannot list the processes that the program has started: {error}"));
         }
         let left = self.descendants.refresh().unwrap_or_default();
         let id = left.first().map_or(self.id, |row| row.process.id);
         Err(format!("process {id} is still running after SIGKILL, and may belong to another user"))
+    }
+
+    /// Returns when the program has ended. Fails if its descendants could not be listed.
+    async fn stop_with(&mut self, signal: Signal) -> io::Result<()> {
+        let listed = self.signal_until_gone(signal).await;
+        // The list may also hide the program, if that has changed its user.
+        self.signal(signal);
+        while self.is_running() {
+            sleep(STOP_POLL_INTERVAL).await;
+        }
+        listed
+    }
+
+    fn is_running(&mut self) -> bool {
+        self.reap();
+        self.status.is_none() && pid(self.id).is_some_and(|id| test_kill_process(id) != Err(Errno::SRCH))
     }
 
     /// Signals each process once. What a process starts after SIGTERM is its clean-up, and is
@@ -146,7 +183,7 @@ impl Program {
     }
 }
 
-fn pid(id: u32) -> Option<Pid> {
+pub(super) fn pid(id: u32) -> Option<Pid> {
     Pid::from_raw(id.try_into().ok()?)
 }
 

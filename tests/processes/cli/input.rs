@@ -12,6 +12,24 @@ fn wait_for(client: &mut Client, command: &str, text: &str) {
 }
 
 #[test]
+fn a_typed_time_needs_its_unit_and_output_keeps_its_bytes() {
+    let cluster = Cluster::start(1);
+    let why = "write 10s for seconds, or 10ms for milliseconds";
+    super::fails(&cluster, &["LOCK", "x", "OWNER", "me", "TTL", "10"], 2, why);
+    super::fails(&cluster, &["lock", "x", "--wait", "10", "--", "true"], 2, why);
+    let lines =
+        "MULTI\nSET k v\nPUB t m DELAY 10\nEXEC\nGET k\nSET k \"a\\n\\n\"\nGET k\nFETCH t BLOCK 10ms\n";
+    let output = run(&mut quorate_command(&cluster, 1, &[]), lines);
+    assert!(output.err.contains(why) && output.err.contains("EXECABORT"), "{output:?}");
+    assert_eq!(output.out, "OK\nQUEUED\n(nil)\nOK\na\n\n(nil)\n");
+    assert!(super::stdout(&cluster, &["help"]).starts_with("Quorate has locks"));
+
+    let mut subscriber = Dialog::piped(quorate_command(&cluster, 1, &["SUB", "t"]));
+    cluster.client(1).ask(r#"PUB t "a\nb\xe9""#);
+    assert!(subscriber.expect("\n").ends_with(" 1 \"a\\nb\\xe9\"\n"));
+}
+
+#[test]
 fn a_file_may_have_a_byte_order_mark_comments_and_crlf() {
     let cluster = Cluster::start(1);
     let input =

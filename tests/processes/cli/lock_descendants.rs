@@ -1,13 +1,17 @@
 //! Tests what `quorate lock` does with the processes that its program has started.
 
 use std::io::Read;
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use quorate_harness::{Cluster, cli, poll, quorate_command};
+use quorate_harness::{Cluster, cli, poll, quorate_command, run};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 
 use super::dialog::Dialog;
+use super::link::Link;
 use super::{Running, signal, stdout};
 
 /// Prints its process id, and works for long.
@@ -75,6 +79,93 @@ fn the_lock_is_held_until_a_descendant_that_ignores_sigterm_is_killed() {
     let (code, note) = holder.end();
     assert_eq!(code, Some(0));
     assert!(note.contains("stopped") && note.contains(&format!("{} (", process.0.as_raw_pid())), "{note}");
+}
+
+/// Ignores SIGTERM, and has an orphan in another session and a child. Prints three ids.
+const STUBBORN: &str = "trap '' TERM; work='echo pid $$; exec sleep 300 >&- 2>&-'; \
+                        (setsid sh -c \"$work\" &); sh -c \"$work\" & sh -c \"$work\"; true";
+
+fn run_under(verb: &str, node: SocketAddr, ttl: &str, script: &str) -> Command {
+    let mut command = Command::new(cli());
+    command.args(["--server", &node.to_string(), verb, "db", "--ttl", ttl, "--", "sh", "-c", script]);
+    command.process_group(0);
+    command
+}
+
+/// Fails if one of the processes still runs when the next owner gets the lock.
+#[track_caller]
+fn check_next_owner(cluster: &Cluster, processes: &[Process]) {
+    assert!(cluster.client(1).ask("LOCK db WAIT 60s").parse::<u64>().is_ok());
+    assert!(!processes.iter().any(Process::exists));
+}
+
+#[test]
+fn after_sigkill_the_program_and_its_descendants_end_before_the_lease() {
+    let cluster = Cluster::start(1);
+    for (verb, hits_group) in [("lock", false), ("lock", true), ("elect", false)] {
+        let mut holder = Running::start(run_under(verb, cluster.address(1), "3s", STUBBORN));
+        let processes = [(); 3].map(|()| Process::next_of(&mut holder));
+        let kill = if hits_group { kill_process_group } else { kill_process };
+        kill(Pid::from_child(&holder.child), Signal::KILL).expect("it runs");
+        check_next_owner(&cluster, &processes);
+        assert_eq!(holder.end().0, None);
+    }
+}
+
+#[test]
+fn a_program_that_kills_its_parent_is_stopped() {
+    let cluster = Cluster::start(1);
+    let mut holder = hold(&cluster, "echo pid $$; sleep 300 >&- 2>&- & echo pid $!; kill -KILL $PPID; wait");
+    let processes = [(); 2].map(|()| Process::next_of(&mut holder));
+    check_next_owner(&cluster, &processes);
+    assert_eq!(holder.end().0, Some(137));
+}
+
+#[test]
+fn a_program_that_is_cut_off_and_stops_slowly_ends_before_the_lease() {
+    let cluster = Cluster::start(1);
+    let link = Link::to(cluster.address(1));
+    // After a forwarded signal, the descendants would otherwise have 10 s.
+    for script in [STUBBORN.to_owned(), format!("trap 'exit 0' TERM; ({STUBBORN}) & wait")] {
+        link.is_cut.store(false, Ordering::SeqCst);
+        let mut holder = Running::start(run_under("lock", link.address, "3s", &script));
+        let processes = [(); 3].map(|()| Process::next_of(&mut holder));
+        link.is_cut.store(true, Ordering::SeqCst);
+        signal(&holder.child, Signal::TERM);
+        check_next_owner(&cluster, &processes);
+        holder.child.kill().and_then(|()| holder.child.wait()).expect("a child process");
+    }
+}
+
+#[test]
+fn with_the_default_lease_a_program_outlasts_an_outage_of_12_s_and_has_8_s_to_stop() {
+    let cluster = Cluster::start(1);
+    let script = "trap 'echo stops; sleep 8; echo cleaned; exit' TERM; echo pid $$; sleep 300 & wait";
+    let start = |name: &str| {
+        let (link, mut command) = (Link::to(cluster.address(1)), Command::new(cli()));
+        command.args(["--server", &link.address.to_string(), "lock", name, "--", "sh", "-c", script]);
+        let mut holder = Running::start(command);
+        let process = Process::next_of(&mut holder);
+        link.is_cut.store(true, Ordering::SeqCst);
+        (link, holder, process)
+    };
+    let ((healed_link, mut healed, _survivor), (_link, mut cut_off, process)) =
+        (start("healed"), start("db"));
+    // The length of the outage is the subject of this test.
+    std::thread::sleep(Duration::from_secs(12));
+    healed_link.is_cut.store(false, Ordering::SeqCst);
+    cut_off.read_until("cleaned");
+    check_next_owner(&cluster, &[process]);
+    assert!(healed.child.try_wait().expect("a child process").is_none());
+    for mut holder in [healed, cut_off] {
+        holder.child.kill().and_then(|()| holder.child.wait()).expect("a child process");
+    }
+}
+
+#[test]
+fn the_program_reads_the_standard_input() {
+    let cluster = Cluster::start(1);
+    assert_eq!(run(&mut quorate_command(&cluster, 1, &["lock", "db", "--", "cat"]), "a\nb").out, "a\nb");
 }
 
 #[test]
