@@ -136,13 +136,8 @@ impl Retrier {
             let in_doubt = failure.code == Code::InDoubt;
             earlier.maybe_applied |= in_doubt;
             let retry_deadline = deadline.get_or_insert_with(|| Box::pin(sleep(self.retry_for)));
-            let is_final = match request.retry_policy {
-                RetryPolicy::Never => true,
-                RetryPolicy::IfRefused => earlier.maybe_applied,
-                RetryPolicy::Repeatable => in_doubt && request.is_cancelled(),
-                _ => false,
-            } || (request.reports_full_disk && failure.cause() == Some(Cause::DiskFull));
-            if is_final || retry_deadline.is_elapsed() || self.retry_for.is_zero() {
+            if is_final(request, earlier, failure) || retry_deadline.is_elapsed() || self.retry_for.is_zero()
+            {
                 return Err(final_error(request, earlier, failure));
             }
             debug!(cause = %failure, "retrying a request");
@@ -175,6 +170,17 @@ impl Retrier {
             }
         }
     }
+}
+
+/// Returns true if a request must not be sent again after this temporary failure.
+fn is_final(request: &Request, earlier: EarlierAttempts, failure: &Failure) -> bool {
+    let is_forbidden = match request.retry_policy {
+        RetryPolicy::Never => true,
+        RetryPolicy::IfRefused => earlier.maybe_applied,
+        RetryPolicy::Repeatable => failure.code == Code::InDoubt && request.is_cancelled(),
+        _ => false,
+    };
+    is_forbidden || (request.reports_full_disk && failure.cause() == Some(Cause::DiskFull))
 }
 
 /// Returns the result of a call whose reply a retry cannot change.

@@ -499,10 +499,7 @@ impl State {
             Work::SetZone((node, zone)) => self.change_member(|it| it.set_zone(node, zone)),
             Work::SetSpread(plan) => self.change_member(|it| it.set_spread(*plan)),
             Work::SetSettings((node, settings)) => self.change_member(|it| it.set_settings(node, settings)),
-            Work::Renounce(node) => {
-                let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
-                life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))
-            }
+            Work::Renounce(node) => self.renounce(node),
             Work::SeeClient(_)
             | Work::SeeIndex
             | Work::SeeUsers(_)
@@ -510,6 +507,11 @@ impl State {
             | Work::FailFill(_) => Reply::error(Code::Err, "a read cannot be logged"),
         };
         push_reply(out, *requester, reply);
+    }
+
+    fn renounce(&mut self, node: NodeId) -> Reply {
+        let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
+        life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))
     }
 
     fn set_clock(&mut self, ctx: &Ctx, origin_ms: i64) -> Reply {
