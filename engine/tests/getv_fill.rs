@@ -1,8 +1,9 @@
 //! Tests of GETV FILL: if a key is missing, one client is told to fill it, that is, to compute and
 //! write its value. If this client disconnects, the next client is told to do it.
 
-use crate::simulated_cluster::{SimulatedCluster, set};
+use crate::simulated_cluster::{SimulatedCluster, op, set};
 use bytes::Bytes;
+use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use quorate_engine::effect::{Input, Side};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::op::{FillV, Op, shard_of};
@@ -117,4 +118,32 @@ fn a_client_that_disconnects_before_the_reply_does_not_fill_the_key() {
     let waits = cluster.submit_next(others[0], vec![fill()]);
     cluster.run(REPLY_TICKS);
     assert_eq!(cluster.answer(others[0], waits), told_to_fill());
+}
+
+/// Takes a ticket and uses it while an earlier DEL waits for the disks. Returns the reply to SET.
+fn store_during_delete(bug: ActiveBug) -> Option<Reply> {
+    let mut cluster = SimulatedCluster::new(3);
+    cluster.bug = bug;
+    (1..=3).for_each(|node| cluster.start(node));
+    cluster.run(100);
+    assert_eq!(call(&mut cluster, 1, set(BESIDE, "v")), Reply::OK);
+    let home = home(&cluster);
+    cluster.suspended_commits.extend([1, 2, 3].map(NodeId));
+    let delete = cluster.submit_next(home % 3 + 1, vec![op(&format!("DEL {KEY}"))]);
+    cluster.run(1);
+    let reply = call(&mut cluster, home, op(&format!("GETV {KEY} FILL {FILL_TIME_MS} TICKET")));
+    let Reply::Array(fields) = &reply else { panic!("{reply:?}") };
+    let Reply::Int(ticket) = fields[2] else { panic!("{reply:?}") };
+    let store = cluster.submit_next(home, vec![op(&format!("SET {KEY} old TICKET {ticket}"))]);
+    cluster.run(1);
+    assert_eq!(cluster.answer(home % 3 + 1, delete), None, "the DEL is still in flight");
+    cluster.resume_commits();
+    cluster.run(REPLY_TICKS);
+    cluster.answer(home, store)
+}
+
+#[test]
+fn a_write_in_flight_revokes_a_later_ticket() {
+    assert_eq!(store_during_delete(ActiveBug::default()), Some(Reply::Nil));
+    assert_eq!(store_during_delete(ActiveBug(Some(Bug::TicketOvertakesWrite))), Some(Reply::OK));
 }

@@ -93,8 +93,10 @@ impl Plan {
             | Bug::FirstTtlWins => self.focus_on_long_work(false),
             Bug::SessionEndIsFailure => self.focus_on_long_work(true),
             Bug::LostPushesCounted => self.focus_on_lost_messages(),
-            Bug::ValuesNotCompared | Bug::TicketSurvivesDelete | Bug::TicketOvertakesWrite => {
-                self.only_profile = Some(Profile::Keys)
+            Bug::ValuesNotCompared => self.only_profile = Some(Profile::Keys),
+            Bug::TicketSurvivesDelete => {
+                self.disable_faults();
+                (self.clients, self.shards, self.only_profile) = (6, 1, Some(Profile::Fills));
             }
             Bug::PublishOvertakesWrites | Bug::InterruptedMessageRepeated => self.live_messages = true,
             Bug::PartialExec | Bug::ExecUnchecked => self.only_profile = Some(Profile::Workers),

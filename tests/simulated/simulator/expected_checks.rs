@@ -153,7 +153,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::InvalidationPushMissed
         | Bug::CachedReplyUnchecked
         | Bug::OwnWriteAssumedDone => Property("cached values are current"),
-        Bug::TicketSurvivesDelete | Bug::TicketOvertakesWrite => Property("no stale fill is stored"),
+        Bug::TicketOvertakesWrite => {
+            Test("engine/tests/getv_fill.rs", "a_write_in_flight_revokes_a_later_ticket")
+        }
+        Bug::TicketSurvivesDelete => Property("no stale fill is stored"),
         Bug::AllClientsFill => Property("one client fills a key at a time"),
         Bug::ExpiryWakesNoReader | Bug::ReleaseWakesNoReader => Property("a waiting read misses no change"),
         Bug::DeleteCrossesDatabases

@@ -101,6 +101,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ReturnedKeyGoesFirst, 3),
     (Bug::SessionEndIsFailure, 5),
     (Bug::SlotOverbooked, 3),
+    (Bug::SlotsKeptApart, 5),
     (Bug::SlowLinksShortenLease, 7),
     (Bug::SnapshotOvertakesAppends, 30),
     (Bug::StaleAckAccepted, 3),

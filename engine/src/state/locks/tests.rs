@@ -46,13 +46,16 @@ impl StateMachine for Locks {
     fn check(&mut self) {
         assert_eq!(self.index, self.rebuilt(), "the index matches the rows");
         for (name, _) in self.holds.iter().map(|(key, _)| key).chain(self.waits.iter().map(|(key, _)| key)) {
-            for (_, hold) in self.holds_of(name) {
+            // Older holders of a semaphore may have named fewer slots.
+            if let Some((_, newest)) = self.holds_of(name).last() {
+                let (mode, others) = (newest.terms.mode, self.counts(name).holds - 1);
                 assert!(
-                    self.standing(&hold.owner, name).may_hold(
-                        hold.terms.mode,
-                        FeatureLevel::NEWEST,
-                        self.bug
-                    ),
+                    self.holds_of(name).all(|(_, hold)| admits(
+                        mode,
+                        others,
+                        Some(hold.terms.mode),
+                        FeatureLevel::NEWEST
+                    )),
                     "all holders may hold the lock together"
                 );
             }

@@ -33,10 +33,7 @@ pub(super) fn next_op(rng: &mut Rng, history: &History) -> Op {
         37 | 38 => next_comparison(rng, history, key),
         30..=32 => next_fill(rng),
         34..=36 => next_ambiguous_write(rng, history, &key),
-        33 => {
-            let filled = rng.below(FILLED);
-            Op::Del(vec![name("rf", filled), format!("{{rf{filled}}}{id}").into()])
-        }
+        33 => delete_filled(rng, id),
         24 => Op::Append(Append { key, value: format!("+{id}").into() }),
         25 => {
             let other = name("r", rng.below(REGISTERS));
@@ -111,6 +108,15 @@ pub(super) fn next_expiring_op(rng: &mut Rng, history: &History) -> Op {
         (1..=4, Some(key)) => Op::Ttl(Ttl { key, millis: true }),
         (_, Some(key)) => Op::Get(key),
     }
+}
+
+pub(super) fn next_fill_op(rng: &mut Rng, id: u64) -> Op {
+    if rng.chance(350) { delete_filled(rng, id) } else { next_fill(rng) }
+}
+
+fn delete_filled(rng: &mut Rng, id: u64) -> Op {
+    let filled = rng.below(FILLED);
+    Op::Del(vec![name("rf", filled), format!("{{rf{filled}}}{id}").into()])
 }
 
 fn next_fill(rng: &mut Rng) -> Op {

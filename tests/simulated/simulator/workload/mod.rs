@@ -45,7 +45,7 @@ pub fn next_op(
         Profile::Mixed => rng.pick(&[Profile::Keys, Profile::Locks, Profile::Queues, Profile::Workers]),
         profile => profile,
     };
-    if matches!(profile, Profile::Keys | Profile::Readers)
+    if matches!(profile, Profile::Keys | Profile::Readers | Profile::Fills)
         && rng.chance(600)
         && let Some((key, when)) = knowledge.keys_to_fill.pop()
     {
@@ -57,6 +57,7 @@ pub fn next_op(
         Profile::Keys | Profile::Readers => keys::next_op(rng, history),
         Profile::Expiring => keys::next_expiring_op(rng, history),
         Profile::Ambiguous => keys::next_ambiguous_op(rng, history),
+        Profile::Fills => keys::next_fill_op(rng, id),
         Profile::Locks => locks::next_op(rng, knowledge, id, locking),
         Profile::Queues => queues::next_op(rng, knowledge, id),
         Profile::Ordered => groups::next_op(rng, knowledge, id),

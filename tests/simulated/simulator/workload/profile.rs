@@ -25,6 +25,8 @@ pub enum Profile {
     Expiring,
     /// Writes whose replies do not always show if the key has changed, and reads of the same keys.
     Ambiguous,
+    /// Fills missing keys with GETV FILL, and deletes them.
+    Fills,
     /// A mix of the profiles `Keys`, `Locks`, `Queues` and `Workers`.
     Mixed,
     /// No operations of its own: at the end of the run, the checks use this client to read the
