@@ -28,7 +28,7 @@ use quorate_protocol::op::LockMode;
 
 use super::Locks;
 use super::name::Name;
-use super::rows::{Key, LockWait, Owner};
+use super::rows::{Hold, Key, LockWait, Owner};
 use super::standing::admits;
 use crate::deliberate_bugs::Bug;
 
@@ -82,8 +82,8 @@ struct SimulatedLock<'a> {
 
 struct SimulatedHold<'a> {
     mode: LockMode,
-    /// `None` if only the simulation has granted the lock.
-    key: Option<&'a Key>,
+    /// The row and the mode of the real holder. `None` if only the simulation has granted the lock.
+    real: Option<(&'a Key, LockMode)>,
 }
 
 /// The requests of a simulation that still wait, counted by what they keep from being released.
@@ -112,9 +112,8 @@ impl<'a> OpenWaits<'a> {
         self.by_owner.get(owner).is_some_and(|count| *count > 0)
     }
 
-    /// Returns true if a holder cannot release its lock yet.
-    fn keeps(&self, owner: &Owner, key: Option<&Key>) -> bool {
-        self.has_owner(owner) || key.and_then(|key| self.by_outer.get(key)).is_some_and(|count| *count > 0)
+    fn has_outer(&self, key: &Key) -> bool {
+        self.by_outer.get(key).is_some_and(|count| *count > 0)
     }
 }
 
@@ -129,8 +128,23 @@ impl<'a> SimulatedLock<'a> {
             return None;
         }
         self.queue.pop_first();
-        self.holders.insert(&wait.owner, SimulatedHold { mode: wait.mode, key: None });
+        let real = self.holders.get(&wait.owner).and_then(|hold| hold.real);
+        // No search runs if a change of the mode is withdrawn. So the holder admits only what both
+        // modes admit, which is nothing.
+        let has_two_modes = real.is_some() && level.has(LevelChange::NestedLocksSearched);
+        let mode = if has_two_modes { LockMode::Exclusive } else { wait.mode };
+        self.holders.insert(&wait.owner, SimulatedHold { mode, real });
         Some(wait)
+    }
+
+    /// Lets a holder release the lock, unless it still waits or the lock is an outer one. That
+    /// stays as it was before an upgrade, because no search runs if the upgrade is withdrawn.
+    fn release(&mut self, holder: &Owner, open: &OpenWaits<'_>) {
+        let Some(hold) = self.holders.get_mut(holder).filter(|_| !open.has_owner(holder)) else { return };
+        match hold.real.filter(|(key, _)| open.has_outer(key)) {
+            Some((_, mode)) => hold.mode = mode,
+            None => _ = self.holders.remove(holder),
+        }
     }
 }
 
@@ -213,8 +227,10 @@ impl Locks {
             locks.entry(&key.0).or_default().queue.insert(key, wait);
         }
         for (name, lock) in &mut locks {
-            for (key, hold) in self.holds_of(name).filter(|(key, hold)| open.keeps(&hold.owner, Some(key))) {
-                lock.holders.insert(&hold.owner, SimulatedHold { mode: hold.terms.mode, key: Some(key) });
+            let is_kept = |(key, hold): &(&Key, &Hold)| open.has_owner(&hold.owner) || open.has_outer(key);
+            for (key, hold) in self.holds_of(name).filter(is_kept) {
+                let mode = hold.terms.mode;
+                lock.holders.insert(&hold.owner, SimulatedHold { mode, real: Some((key, mode)) });
                 held.entry(&hold.owner).or_default().push(name);
             }
         }
@@ -227,9 +243,8 @@ impl Locks {
                 let own = own.into_iter().flatten().map(|name| (name, &wait.owner));
                 let outer = wait.within.iter().filter_map(|key| Some((&key.0, &self.holds.get(key)?.owner)));
                 for (freed, holder) in own.chain(outer) {
-                    let Some(lock) = locks.get_mut(freed) else { continue };
-                    if lock.holders.get(holder).is_some_and(|hold| !open.keeps(holder, hold.key)) {
-                        lock.holders.remove(holder);
+                    if let Some(lock) = locks.get_mut(freed) {
+                        lock.release(holder, &open);
                         unchecked.push(freed);
                     }
                 }

@@ -65,7 +65,7 @@ impl StateMachine for Locks {
             });
             assert!(!idle, "no request waits that could be granted");
         }
-        assert!(self.deadlocked().is_empty(), "no owners are deadlocked");
+        assert!(self.deadlocked().is_empty(), "no owners are deadlocked: {}", self.described());
     }
 }
 
@@ -81,6 +81,11 @@ impl Locks {
             holds.retain(|(key, owner, _)| {
                 waits.iter().any(|(_, wait)| wait.owner == **owner || wait.within.contains(key))
             });
+            for (key, owner, mode) in &mut holds {
+                if waits.iter().all(|(_, wait)| wait.owner != **owner) {
+                    *mode = self.holds.get(key).expect("only real holders are outer ones").terms.mode;
+                }
+            }
             let free = |at: usize| {
                 let (name, wait) = waits[at];
                 let others: Vec<_> =
@@ -98,13 +103,28 @@ impl Locks {
                 return waits.iter().map(|(_, wait)| wait.owner.clone()).collect();
             };
             let (name, wait) = waits.remove(at);
-            holds.retain(|(key, owner, _)| (&key.0, *owner) != (name, &wait.owner));
-            holds.push(((name.clone(), 0), &wait.owner, wait.mode));
+            match holds.iter_mut().find(|(key, owner, _)| (&key.0, *owner) == (name, &wait.owner)) {
+                Some((.., mode)) => *mode = LockMode::Exclusive,
+                None => holds.push(((name.clone(), 0), &wait.owner, wait.mode)),
+            }
         }
     }
 }
 
 impl Locks {
+    fn described(&self) -> String {
+        let name = |key: &Key| alloc::format!("{} {}", key.0.escape_ascii(), key.1);
+        let holds = self
+            .holds
+            .iter()
+            .map(|(key, it)| alloc::format!("\n{} holds {} {:?}", it.owner, name(key), it.terms.mode));
+        let waits = self.waits.iter().map(|(key, it)| {
+            let within = Vec::from_iter(it.within.iter().map(name));
+            alloc::format!("\n{} waits for {} {:?} within {within:?}", it.owner, name(key), it.mode)
+        });
+        holds.chain(waits).collect()
+    }
+
     /// Asserts that a request was rightly refused because of a deadlock: adds the request, and
     /// checks that its owner is then deadlocked.
     fn assert_deadlocks(&mut self, owner: &str, name: &str, mode: LockMode, within: Vec<Key>) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::state::outcome::Requester;
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::{Fence, Lock, LockMode, Op};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
@@ -35,12 +35,18 @@ struct Row {
     within: Vec<Fence>,
 }
 
+impl Row {
+    fn is_within(&self, hold: &Self) -> bool {
+        self.within.iter().any(|outer| (&outer.lock, outer.token) == (&hold.name, hold.token))
+    }
+}
+
 #[derive(Debug)]
 struct Model {
     holds: Vec<Row>,
     /// The requests for each lock are in the order of its queue.
     waits: Vec<Row>,
-    mixes_slots: bool,
+    level: FeatureLevel,
 }
 
 impl Model {
@@ -50,7 +56,7 @@ impl Model {
         others().all(|hold| match (request.mode, hold.mode) {
             (LockMode::Shared, LockMode::Shared) => true,
             (LockMode::Slots(own), LockMode::Slots(other)) => {
-                (own == other || self.mixes_slots) && others().count() < own as usize
+                (own == other || self.level.has(LevelChange::SlotsMixed)) && others().count() < own as usize
             }
             _ => false,
         })
@@ -58,19 +64,35 @@ impl Model {
 
     /// Releases and grants all that can be. Returns true if a request still waits then.
     fn is_deadlocked(mut self) -> bool {
+        let modes: BTreeMap<u64, LockMode> = self.holds.iter().map(|hold| (hold.token, hold.mode)).collect();
         loop {
             self.holds.retain(|hold| {
-                let is_outer = |outer: &Fence| (&outer.lock, outer.token) == (&hold.name, hold.token);
-                self.waits.iter().any(|wait| wait.owner == hold.owner || wait.within.iter().any(is_outer))
+                self.waits.iter().any(|wait| wait.owner == hold.owner || wait.is_within(hold))
             });
+            // An upgrade may be withdrawn, so an outer lock stays as it was.
+            for hold in &mut self.holds {
+                if self.waits.iter().all(|wait| wait.owner != hold.owner) {
+                    hold.mode = modes[&hold.token];
+                }
+            }
             let is_first = |at: usize| self.waits[..at].iter().all(|ahead| ahead.name != self.waits[at].name);
             let Some(at) = (0..self.waits.len()).find(|at| is_first(*at) && self.admits(&self.waits[*at]))
             else {
                 return !self.waits.is_empty();
             };
             let granted = self.waits.remove(at);
-            self.holds.retain(|hold| (&hold.name, &hold.owner) != (&granted.name, &granted.owner));
-            self.holds.push(granted);
+            match self
+                .holds
+                .iter_mut()
+                .find(|hold| (&hold.name, &hold.owner) == (&granted.name, &granted.owner))
+            {
+                // It admits only what both modes admit.
+                Some(hold) if self.level.has(LevelChange::NestedLocksSearched) => {
+                    hold.mode = LockMode::Exclusive
+                }
+                Some(hold) => hold.mode = granted.mode,
+                None => self.holds.push(granted),
+            }
         }
     }
 }
@@ -136,7 +158,9 @@ impl LockRules {
         if first.is_none_or(|first| reply.is_none() && is_own(first)) && model.admits(&request) {
             return Err("the holders admit it");
         }
-        if model.is_deadlocked() { Err("some owners now wait forever") } else { Ok(()) }
+        // Below this level, a withdrawn change between SHARED and SLOTS can leave a deadlock.
+        let is_missed = step.ctx.level.has(LevelChange::NestedLocksSearched) && model.is_deadlocked();
+        if is_missed { Err("some owners now wait forever") } else { Ok(()) }
     }
 
     /// Reads this lock, and all for which requests wait.
@@ -144,8 +168,7 @@ impl LockRules {
         let read = |op| step.state.read(step.ctx.time, &Work::Op(op));
         let mut names = BTreeSet::from([requested.clone()]);
         names.extend(elements(&read(Op::LockWaits)).iter().map(|wait| text(wait, "name")));
-        let mixes_slots = step.ctx.level.has(LevelChange::SlotsMixed);
-        let mut model = Model { holds: Vec::new(), waits: Vec::new(), mixes_slots };
+        let mut model = Model { holds: Vec::new(), waits: Vec::new(), level: step.ctx.level };
         for name in names {
             let info = read(Op::LockInfo(name.clone()));
             let row = |fields: &Reply| {
