@@ -16,7 +16,7 @@ set -euo pipefail
 default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
     typescript results go apps old-cluster incidents threads memory finished-jobs backlog)
 parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
-    heavy-writer worker-memory large-backlog)
+    heavy-writer worker-memory large-backlog followers listings beside-prefixes rate-limits)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -83,6 +83,11 @@ part_many-clients() { compare many-clients 2 set lock --clients 1024 --peers etc
 part_tls() { compare tls 2 set get --tls --connections 64 --peers redis; }
 
 part_bursts() { compare bursts 1 live live-patterns --peers redis; }
+
+part_followers() {
+    compare followers 5 follow --rate 2000 --peers etcd
+    compare followers-full-load 2 follow --peers etcd
+}
 
 part_sentinel() {
     .ci/sentinel "$server" --benchmark quorate --kills 3 redis-py
@@ -218,6 +223,63 @@ part_heavy-writer() {
     echo "on a follower" && reads $((index + 1))
     wait $!
     cat "$TMPDIR/writer"
+}
+
+# on_leader WORKLOAD OPTION…: one run, with the CPU time of all nodes.
+on_leader() {
+    "$client" "$@" --protocol library --servers "${addresses[$(leader)]}" --pids "$(IFS=, && echo "${pids[*]}")" \
+        --runs 1 --warmup 0.5 --seconds 2
+}
+
+part_rate-limits() {
+    compare rate-limits 2 rate-limit --peers valkey
+    start quorate
+    for _ in 1 2 3; do
+        on_leader get --keys 100 --clients 64
+        on_leader rate-limit --keys 100 --burst 1 --clients 64
+    done
+}
+
+part_listings() {
+    local node revision database round TIMEFORMAT="first listing: %R s"
+    start quorate
+    node=${addresses[$(leader)]}
+    seq -f "SET many/%04.0f $(printf %0128d 0)" 5000 | ask "$node" --pipe >/dev/null
+    revision=$(ask "$node" GETPREFIX many/ | sed -n 2p)
+    ask "$node" SET many/0001 "$(printf %0128d 1)" >/dev/null
+    echo "bytes of all keys: $(ask "$node" GETPREFIX many/ | wc -c)"
+    echo "bytes of a change: $(ask "$node" GETPREFIX many/ AFTER "$revision" WAIT 1s | wc -c)"
+
+    seq -f "SET key:%012.0f 0123456789abcdef" 1000000 | ask "$node/2" --pipe >/dev/null
+    for database in 1 2; do
+        seq -f "SET config/%02.0f $(printf %0128d 0)" 20 | ask "$node/$database" --pipe >/dev/null
+        ask "$node/$database" GETPREFIX config/ >/dev/null
+    done
+    echo "listing again, per second and in ms: mean, minimum, p50, p95, p99, maximum"
+    for database in 1 2 1 2 1 2; do
+        echo "database $database: $(redis-benchmark -u "redis://$node/$database" -c 1 -n 5000 --csv GETPREFIX config/ |
+            tail -n 1)"
+    done
+    for round in 1 2 3; do
+        echo "GET alone" && on_leader get --keys 1 --rate 200
+        on_leader get --keys 1 --rate 200 >"$TMPDIR/bystander" &
+        while kill -0 $! 2>/dev/null; do time ask "$node/2" GETPREFIX "new/$round/$RANDOM" >/dev/null; done
+        echo "GET beside first listings" && cat "$TMPDIR/bystander"
+    done
+}
+
+part_beside-prefixes() {
+    for _ in 1 2 3; do
+        start quorate
+        echo "alone" && on_leader set --clients 16 --pipeline 16
+        start quorate
+        # At this rate, the prefixes change only once.
+        "$client" follow --prefixes 1000 --clients 1001 --rate 1 --runs 1 --warmup 0 --seconds 8 \
+            --servers "${addresses[$(leader)]}" >/dev/null &
+        sleep 2
+        echo "beside 1,000 prefixes" && on_leader set --clients 16 --pipeline 16
+        wait $!
+    done
 }
 
 # key_bytes SYSTEM [OPTION…]: prints the growth of the memory from one million keys to two.

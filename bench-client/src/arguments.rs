@@ -108,7 +108,7 @@ pub(crate) struct LoadOptions {
     /// Number of clients. Each one sends its next request (or batch) after the reply to the last
     /// one
     #[arg(long, default_value_t = 16, value_parser = count)]
-    clients: usize,
+    pub(crate) clients: usize,
     /// Number of connections that the clients share, as the tasks of a program do; a multiple of
     /// --threads. By default, each client has its own
     #[arg(long, value_parser = count)]

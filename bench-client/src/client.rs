@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use crate::clock::{Timer, now_ns};
 use crate::recorder::Recorder;
@@ -19,6 +20,8 @@ use crate::system_under_test::Outcome;
 /// reply by then count as errors.
 pub(crate) const LAST_OPERATIONS: Duration = Duration::from_secs(3);
 pub(crate) const UNANSWERED: &str = "UNANSWERED 3 s after the end of the run";
+/// After a run, the receivers look this often whether all messages have arrived.
+const DRAIN_CHECK: Duration = Duration::from_millis(5);
 
 /// Data that all clients of a measurement share.
 #[derive(Debug)]
@@ -116,6 +119,14 @@ impl Shared {
     /// stop.
     pub(crate) fn is_drained(&self) -> bool {
         self.is_over() && self.starters.load(Ordering::Relaxed) == 0 && self.backlog() == 0
+    }
+
+    /// Waits until `is_drained` is true.
+    pub(crate) async fn drained(&self) {
+        sleep(Duration::from_nanos(self.end_ns().saturating_sub(now_ns()))).await;
+        while !self.is_drained() {
+            sleep(DRAIN_CHECK).await;
+        }
     }
 }
 

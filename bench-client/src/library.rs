@@ -14,7 +14,7 @@ use quorate_protocol::op::shard_of;
 
 /// The commands of the workloads that the libraries send in a session. The first argument of each
 /// selects the shard. LOCK and UNLOCK need none, because their owner makes a repetition harmless.
-const IN_SESSION: [&str; 4] = ["SET", "HSET", "PUB", "ACK"];
+const IN_SESSION: [&str; 5] = ["SET", "HSET", "PUB", "ACK", "RATELIMIT"];
 
 /// The arguments of CLIENT with which a library begins each connection.
 pub(crate) const GREETINGS: [&[&str]; 3] =

@@ -40,8 +40,6 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The pause before a client connects again after its connection was lost.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// After a run, the subscribers look this often whether all messages have arrived.
-const DRAIN_CHECK: Duration = Duration::from_millis(5);
 
 /// The settings of the load generator: how much load the clients produce, and for how long.
 #[derive(Debug, Clone)]
@@ -144,12 +142,7 @@ impl<T: Target> Worker<T> {
         }
         if !subscribers.is_empty() {
             let shared = Arc::clone(&self.shared);
-            clients.spawn_local(async move {
-                sleep(Duration::from_nanos(shared.end_ns().saturating_sub(now_ns()))).await;
-                while !shared.is_drained() {
-                    sleep(DRAIN_CHECK).await;
-                }
-            });
+            clients.spawn_local(async move { shared.drained().await });
         }
         for subscriber in subscribers {
             spawn_local(live::receive(subscriber, Rc::clone(&recorder), Arc::clone(&self.shared)));

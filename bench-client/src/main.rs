@@ -8,6 +8,7 @@ mod compare;
 mod connection;
 mod encoding;
 mod failover;
+mod follow;
 mod interrupt;
 mod key_distribution;
 mod library;
@@ -144,6 +145,25 @@ enum Command {
         #[command(flatten)]
         load: LoadOptions,
     },
+    /// One client changes prefixes, and the others follow them; an operation is one delivery
+    Follow {
+        /// Number of prefixes. Each has one key, and each follower follows one prefix
+        #[arg(long, default_value_t = 1, value_parser = count)]
+        prefixes: usize,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
+    /// Call RATELIMIT with a limit of one per minute
+    RateLimit {
+        /// Number of keys
+        #[arg(long, default_value_t = 10_000, value_parser = count)]
+        keys: usize,
+        /// Calls that a key allows at once. With 1, nearly all calls are refused
+        #[arg(long, default_value_t = 100_000, value_parser = count)]
+        burst: usize,
+        #[command(flatten)]
+        load: LoadOptions,
+    },
     /// Open a connection, with TLS and a login if they are given, send PING and close it
     Connect {
         #[command(flatten)]
@@ -184,6 +204,8 @@ impl Command {
             | Self::Cold { load, .. }
             | Self::Live { load, .. }
             | Self::Script { load, .. }
+            | Self::Follow { load, .. }
+            | Self::RateLimit { load, .. }
             | Self::Set { load, .. }
             | Self::Mix { load, .. }
             | Self::Lock { load, .. }
@@ -227,6 +249,15 @@ fn main() -> ExitCode {
             load.protocol = Protocol::Resp;
             run(&Workload::Script { names: KeyNames::new(keys) }, &load)
         }
+        Command::Follow { load, .. } if load.clients < 2 => {
+            Err("one client writes, so none would follow: raise --clients".to_owned())
+        }
+        Command::Follow { prefixes, load } => {
+            run(&Workload::Follow { names: KeyNames::new(prefixes), followers: load.clients - 1 }, &load)
+        }
+        Command::RateLimit { keys, burst, load } => {
+            run(&Workload::RateLimit { names: KeyNames::new(keys), burst }, &load)
+        }
         Command::Connect { load } if load.connections.is_some() => {
             Err("each operation opens a connection of its own: omit --connections".to_owned())
         }
@@ -254,7 +285,7 @@ fn main() -> ExitCode {
 /// Measures Quorate with one workload, and prints the results.
 fn run(workload: &Workload, options: &LoadOptions) -> Result<(), String> {
     if options.connections.is_some() && workload.waits() {
-        return Err("clients that wait for a lock or a message need connections of their own: \
+        return Err("clients that wait for a lock, a message or a change need connections of their own: \
                     omit --connections"
             .to_owned());
     }

@@ -44,6 +44,8 @@ pub(crate) async fn prepare<T: Target>(
         | Workload::Keys { .. }
         | Workload::Lock { .. }
         | Workload::Live(_)
+        | Workload::Follow { .. }
+        | Workload::RateLimit { .. }
         | Workload::Script { .. } => Ok(()),
         #[cfg(feature = "compare")]
         Workload::Redis(_) => Ok(()),
@@ -157,9 +159,10 @@ pub(crate) async fn clean_up<T: Target>(
 ) -> Result<(), Disconnected> {
     let mut session = target.connect(0).await?;
     match workload {
-        Workload::Keys { names, .. } | Workload::Script { names } => {
-            for_all_keys(target, names, &[], None).await
-        }
+        Workload::Keys { names, .. }
+        | Workload::Script { names }
+        | Workload::Follow { names, .. }
+        | Workload::RateLimit { names, .. } => for_all_keys(target, names, &[], None).await,
         Workload::Connect | Workload::Lock { .. } | Workload::Live(_) => Ok(()),
         #[cfg(feature = "compare")]
         Workload::Redis(_) => Ok(()),

@@ -1,5 +1,6 @@
 //! Quorate as a system under test. Requests are sent as binary frames or in RESP.
 
+use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::LazyLock;
 
@@ -30,6 +31,8 @@ const LEADER: Verb = Verb("LEADER", 66);
 const STATUS: Verb = Verb("STATUS", 64);
 const PUBLISH: Verb = Verb("PUBLISH", 106);
 const EVAL: Verb = Verb("EVAL", 114);
+const GETPREFIX: Verb = Verb("GETPREFIX", 173);
+const RATELIMIT: Verb = Verb("RATELIMIT", 174);
 
 const INCREMENT_SCRIPT: &str = "return redis.call('incr', KEYS[1])";
 
@@ -41,6 +44,8 @@ const LOCK_WAIT_MS: &str = "30000";
 const LOCK_TTL_MS: &str = "30000";
 /// How long FETCH waits for a message, in milliseconds.
 const FETCH_BLOCK_MS: &str = "200";
+/// How long GETPREFIX waits for a change, in milliseconds.
+const PREFIX_WAIT_MS: &str = "30000";
 
 /// A number that is different for each run of this program. It is part of the names of lock owners.
 /// The process id is not sufficient, because programs in different containers may have the same
@@ -160,6 +165,16 @@ fn is_code(text: &str) -> bool {
 fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
     let Reply::Map(fields) = map else { return None };
     fields.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name)).map(|(_, value)| value)
+}
+
+/// Returns the values of a map. In RESP, a map is an array in which names and values alternate.
+fn map_values(map: &Reply) -> impl Iterator<Item = &Reply> {
+    let (pairs, items) = match map {
+        Reply::Map(pairs) => (&pairs[..], &[][..]),
+        Reply::Array(items) => (&[][..], &items[..]),
+        _ => Default::default(),
+    };
+    pairs.iter().map(|(_, value)| value).chain(items.iter().skip(1).step_by(2))
 }
 
 /// Reads a row of `shards` in the reply to STATUS.
@@ -307,6 +322,36 @@ impl Session for QuorateSession {
         increment_by_script(&mut self.connection, key).await
     }
 
+    async fn follow(
+        &mut self,
+        prefix: &Bytes,
+        mut value: impl FnMut(&[u8]),
+    ) -> Result<Infallible, Disconnected> {
+        let mut args = vec![prefix.clone()];
+        loop {
+            let reply = self.connection.call(GETPREFIX, &args).await?;
+            let mut fields = map_values(&reply);
+            let (Some(Reply::Bulk(revision)), Some(values)) = (fields.next(), fields.nth(1)) else {
+                return Err(Disconnected(format!("GETPREFIX has failed: {:?}", outcome(&reply))));
+            };
+            for changed in map_values(values) {
+                if let Reply::Bulk(changed) = changed {
+                    value(changed);
+                }
+            }
+            args =
+                vec![prefix.clone(), "AFTER".into(), revision.clone(), "WAIT".into(), PREFIX_WAIT_MS.into()];
+        }
+    }
+
+    async fn rate_limit(&mut self, key: Bytes, burst: usize) -> Result<Outcome, Disconnected> {
+        let args = [key, "1".into(), "60000ms".into(), "BURST".into(), burst.to_string().into()];
+        Ok(match self.connection.call(RATELIMIT, &args).await? {
+            Reply::Array(verdict) if verdict.first() == Some(&Reply::Int(0)) => Outcome::Empty,
+            reply => outcome(&reply),
+        })
+    }
+
     async fn acknowledge(&mut self, topic: &Bytes) -> Result<Outcome, Disconnected> {
         let mut args = Vec::with_capacity(self.fetched.len() + 1);
         args.push(topic.clone());
@@ -385,7 +430,7 @@ mod tests {
     fn the_numbers_of_commands_are_those_of_the_command_table() {
         for Verb(name, number) in [
             LOCK, UNLOCK, PUB, FETCH, ACK, QDEL, GET, SET, DEL, HGET, HSET, PING, LEADER, STATUS, PUBLISH,
-            EVAL,
+            EVAL, GETPREFIX, RATELIMIT,
         ] {
             let spec = quorate_protocol::command::find(name.as_bytes()).unwrap();
             assert_eq!(spec.number, number, "{name}");

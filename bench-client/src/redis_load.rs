@@ -20,7 +20,7 @@ pub(crate) static VALUE: Bytes = Bytes::from_static(&[b'x'; 256]);
 
 const UNLOCK_SCRIPT: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end";
-const LIMITER_SCRIPT: &str = "local count = redis.call('incr', KEYS[1]) \
+pub(crate) const LIMITER_SCRIPT: &str = "local count = redis.call('incr', KEYS[1]) \
     if count == 1 then redis.call('pexpire', KEYS[1], ARGV[1]) end return count";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,10 @@ impl RedisLoad {
 }
 
 /// Returns the script's SHA-1.
-async fn load_script(session: &mut impl Session, source: &'static str) -> Result<Bytes, Disconnected> {
+pub(crate) async fn load_script(
+    session: &mut impl Session,
+    source: &'static str,
+) -> Result<Bytes, Disconnected> {
     match session.call("SCRIPT", &["LOAD".into(), source.into()]).await? {
         Reply::Bulk(hash) => Ok(hash),
         reply => Err(Disconnected(format!("SCRIPT LOAD has failed: {reply:?}"))),

@@ -4,6 +4,8 @@
 //! Every system implements these two traits. So the same code sends the load to all systems and
 //! counts the results.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 #[cfg(feature = "compare")]
 use quorate_protocol::reply::Reply;
@@ -166,6 +168,21 @@ pub(crate) trait Session {
     /// Runs a Lua script that increments a key.
     async fn increment_by_script(&mut self, _key: Bytes) -> Result<Outcome, Disconnected> {
         Err(missing("scripts"))
+    }
+
+    /// Calls `value` with each value of a prefix, and then with each new one, until an error.
+    async fn follow(
+        &mut self,
+        _prefix: &Bytes,
+        _value: impl FnMut(&[u8]),
+    ) -> Result<Infallible, Disconnected> {
+        Err(missing("prefixes"))
+    }
+
+    /// Asks a rate limiter that allows `burst` calls at once, and few after them. The outcome of a
+    /// call that is not allowed is `Empty`.
+    async fn rate_limit(&mut self, _key: Bytes, _burst: usize) -> Result<Outcome, Disconnected> {
+        Err(missing("rate limits"))
     }
 }
 

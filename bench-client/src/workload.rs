@@ -9,6 +9,7 @@ use clap::ValueEnum;
 
 use crate::client::Client;
 use crate::clock::now_ns;
+use crate::follow;
 use crate::key_distribution::{Distribution, KeyChooser, KeyNames};
 use crate::live::Live;
 use crate::message::{age_ns, stamped};
@@ -64,6 +65,10 @@ pub(crate) enum Workload {
     Live(Live),
     /// Each client runs a script that increments a key.
     Script { names: KeyNames },
+    /// One client changes prefixes, and all others follow them.
+    Follow { names: KeyNames, followers: usize },
+    /// Each client asks the rate limiters of random keys.
+    RateLimit { names: KeyNames, burst: usize },
     /// Clients act as a Redis application. Its keys stay from one measurement to the next.
     #[cfg(feature = "compare")]
     Redis(RedisLoad),
@@ -88,6 +93,8 @@ impl Series {
     const SCRIPT: Self = Self::operation("script");
     #[cfg(feature = "compare")]
     const REDIS: Self = Self::operation("operation");
+    const ALLOWED: Self = Self::operation("allowed");
+    const REFUSED: Self = Self::operation("refused");
     const CYCLE: Self = Self::operation("publish+fetch+ack");
     const DELIVERY: Self = Self::operation("delivery");
     const PUBLISH_BATCH: Self = Self::detail("publish");
@@ -121,6 +128,17 @@ impl fmt::Display for Workload {
                 write_pipeline(f, *pipeline)
             }
             Self::Script { names } => write!(f, "EVAL with INCR, keys: {}", names.count()),
+            Self::Follow { names, followers } => {
+                write!(
+                    f,
+                    "GETPREFIX, {} B, followers: {followers}, prefixes: {}",
+                    follow::VALUE_BYTES,
+                    names.count()
+                )
+            }
+            Self::RateLimit { names, burst } => {
+                write!(f, "RATELIMIT, burst: {burst}, keys: {}", names.count())
+            }
             #[cfg(feature = "compare")]
             Self::Redis(load) => write!(f, "{load}"),
             Self::Connect => write!(f, "connect, log in and PING"),
@@ -163,6 +181,8 @@ impl Workload {
             Self::Cycle { .. } => &[Series::CYCLE],
             Self::Flow { .. } | Self::Live(_) => &[Series::DELIVERY, Series::PUBLISH_BATCH],
             Self::Script { .. } => &[Series::SCRIPT],
+            Self::Follow { .. } => &[Series::DELIVERY],
+            Self::RateLimit { .. } => &[Series::ALLOWED, Series::REFUSED],
             #[cfg(feature = "compare")]
             Self::Redis(_) => &[Series::REDIS],
         }
@@ -174,7 +194,12 @@ impl Workload {
             Self::Keys { pipeline, .. } | Self::Publish { pipeline, .. } => *pipeline,
             Self::Flow { batch, .. } => *batch,
             Self::Live(live) => live.deliveries(),
-            Self::Connect | Self::Lock { .. } | Self::Cycle { .. } | Self::Script { .. } => 1,
+            Self::Follow { followers, .. } => *followers,
+            Self::Connect
+            | Self::Lock { .. }
+            | Self::Cycle { .. }
+            | Self::Script { .. }
+            | Self::RateLimit { .. } => 1,
             #[cfg(feature = "compare")]
             Self::Redis(_) => 1,
         }
@@ -185,20 +210,25 @@ impl Workload {
         match self {
             Self::Keys { reads, .. } if *reads >= 1.0 => 0,
             Self::Connect | Self::Live(_) => 0,
+            Self::Follow { names, .. } => names.count(),
             _ => self.batch(),
         }
     }
 
-    /// Returns true if clients wait at the server for a lock or a message. On a shared connection,
-    /// this would delay the others.
+    /// Returns true if clients wait at the server for a lock, a message or a change. On a shared
+    /// connection, this would delay the others.
     pub(crate) fn waits(&self) -> bool {
-        matches!(self, Self::Lock { pattern: LockPattern::Waiting } | Self::Flow { .. })
+        matches!(self, Self::Lock { pattern: LockPattern::Waiting } | Self::Flow { .. } | Self::Follow { .. })
     }
 
     /// The number of clients that start operations. Consumers do not count, because they only react
     /// to producers.
     pub(crate) fn starters(&self, clients: usize) -> usize {
-        if let Self::Flow { producers, .. } = self { *producers } else { clients }
+        match self {
+            Self::Flow { producers, .. } => *producers,
+            Self::Follow { .. } => 1,
+            _ => clients,
+        }
     }
 
     /// The maximum number of deliveries that are published and not complete. 0 for workloads
@@ -207,6 +237,7 @@ impl Workload {
         match self {
             Self::Flow { producers, batch, .. } => producers * batch * BATCHES_AHEAD,
             Self::Live(live) => clients * live.deliveries(),
+            Self::Follow { followers, .. } => *followers,
             _ => 0,
         }
     }
@@ -243,6 +274,18 @@ impl Workload {
             }
             Self::Flow { batch, .. } => consume(session, client, *batch).await,
             Self::Live(live) => live.publish(session, client).await,
+            Self::Follow { names, .. } if client.index == 0 => follow::change(session, client, names).await,
+            Self::Follow { names, .. } => follow::receive(session, client, names).await,
+            Self::RateLimit { names, burst } => {
+                let mut keys = KeyChooser::new(Distribution::Uniform, names.count(), client.index, 1);
+                while let Some(start) = client.next().await {
+                    match session.rate_limit(names.get(keys.next()), *burst).await? {
+                        Outcome::Empty => client.finish(1, start, &Outcome::Done),
+                        outcome => client.finish(0, start, &outcome),
+                    }
+                }
+                Ok(())
+            }
             #[cfg(feature = "compare")]
             Self::Redis(load) => load.run(session, client).await,
             Self::Script { names } => {

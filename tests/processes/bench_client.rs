@@ -37,7 +37,7 @@ pub(crate) fn results_despite_errors(output: &RunOutput) -> Value {
 
 #[test]
 fn every_workload_runs_without_errors_over_each_protocol() {
-    const WORKLOADS: [&str; 19] = [
+    const WORKLOADS: [&str; 21] = [
         "set",
         "set --pipeline 8 --distribution sequential",
         "get --keys 100 --distribution zipf",
@@ -52,6 +52,8 @@ fn every_workload_runs_without_errors_over_each_protocol() {
         "queue --cycle",
         "cold --keys 100",
         "script --keys 100",
+        "follow --prefixes 2 --rate 30",
+        "rate-limit --keys 100",
         "live --subscribers 5 --pipeline 4 --rate 400 --probe",
         "live --subscribers 2 --rate 40 --connections 2",
         "mix --keys 100 --reads 50 --pipeline 4 --connections 2",
@@ -227,6 +229,24 @@ fn each_live_message_counts_once_for_each_subscriber() {
 }
 
 #[test]
+fn each_change_counts_once_for_each_follower_and_refused_calls_count_apart() {
+    let cluster = Cluster::start(1);
+    for protocol in ["binary", "resp"] {
+        let counts = |words: &str| {
+            let results = results(&run(&mut bench(&cluster, &format!("{words} --protocol {protocol}")), ""));
+            assert_eq!(results["errors"], serde_json::json!({}), "{words}");
+            [0, 1].map(|series| results["latencies"][series]["count"].as_u64())
+        };
+        assert_eq!(counts("follow --clients 4 --prefixes 2 --rate 30 --seconds 0.5"), [Some(15), None]);
+        assert_eq!(
+            counts("rate-limit --clients 1 --keys 1 --burst 3 --rate 20 --seconds 0.5"),
+            [Some(3), Some(7)]
+        );
+    }
+    assert_eq!(cluster.client(1).ask("DBSIZE"), "0");
+}
+
+#[test]
 fn ctrl_c_ends_a_measurement_and_removes_its_keys() {
     let cluster = Cluster::start(1);
     let mut child =
@@ -343,6 +363,7 @@ fn errors_tell_the_user_what_to_do() {
     fails("set --value-size 100000000", "give a number of bytes");
     fails("queue --value-size 7", "at least 8");
     fails("queue --clients 1", "--producers");
+    fails("follow --clients 1", "raise --clients");
     fails("live --subscribers 1000000 --pipeline 1000000", "lower one of them");
     let library = format!("set --servers 127.0.0.1:{port} --protocol library");
     fails(&format!("{library} --pipeline 1025"), "a client session allows 1024");

@@ -1,7 +1,9 @@
 //! etcd as a system under test.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
-use etcd_client::{Client, DeleteOptions, Error, LockOptions};
+use etcd_client::{Client, DeleteOptions, Error, Event, GetOptions, LockOptions, WatchOptions};
 use futures_util::future::join_all;
 
 use super::shared_clients::SharedClients;
@@ -102,6 +104,24 @@ impl Session for EtcdSession {
         let range = DeleteOptions::new().with_range([last, &b"\0"[..]].concat());
         self.client.delete(&first[..], Some(range)).await.map_err(|error| disconnected(&error))?;
         Ok(())
+    }
+
+    async fn follow(
+        &mut self,
+        prefix: &Bytes,
+        mut value: impl FnMut(&[u8]),
+    ) -> Result<Infallible, Disconnected> {
+        let listed = self.client.get(&prefix[..], Some(GetOptions::new().with_prefix())).await;
+        let listed = listed.map_err(|error| disconnected(&error))?;
+        listed.kvs().iter().for_each(|key| value(key.value()));
+        let next_revision = listed.header().map_or(0, |header| header.revision() + 1);
+        let options = WatchOptions::new().with_prefix().with_start_revision(next_revision);
+        let mut watch =
+            self.client.watch(&prefix[..], Some(options)).await.map_err(|error| disconnected(&error))?;
+        while let Some(response) = watch.message().await.map_err(|error| disconnected(&error))? {
+            response.events().iter().filter_map(Event::kv).for_each(|key| value(key.value()));
+        }
+        Err(Disconnected("the watch has ended".to_owned()))
     }
 
     async fn lock(&mut self, name: &Bytes, _: LockMode) -> Result<Outcome, Disconnected> {

@@ -22,6 +22,9 @@ const VALUE_BYTES: usize = 128;
 /// The default of `--clients`.
 pub(super) const MANY_CLIENTS: usize = 64;
 const REDIS_LOAD_CLIENTS: usize = 48;
+const FOLLOWERS: usize = 1000;
+/// The time in which the followers connect and get their first state.
+const FOLLOW_WARMUP: Duration = Duration::from_secs(3);
 /// In `set-library`, etcd gets so many times the clients of Quorate, because it needs more of them
 /// to come near its highest rate.
 const ETCD_CLIENTS_FACTOR: usize = 4;
@@ -61,6 +64,10 @@ pub(super) enum Comparison {
     LivePatterns,
     /// 64 clients that run a script on one key: Quorate and one redis
     Script,
+    /// Changes of a prefix with 1,000 followers, each with its own connection: Quorate and etcd
+    Follow,
+    /// Allowed calls by 64 clients: Quorate's RATELIMIT, and a script on Valkey with two replicas
+    RateLimit,
     /// Durable writes of 128 B by 64 clients: Quorate with 16 shards and with one
     SetShards,
     /// Time from leader failure to the next write: Quorate and etcd
@@ -176,6 +183,13 @@ impl Comparison {
             Self::Live => (live(5000, 0), 1, &[RedisCache, ValkeyCache]),
             Self::LivePatterns => (live(1, 5000), 1, &[RedisCache, ValkeyCache]),
             Self::Script => (Workload::Script { names: KeyNames::new(1) }, MANY_CLIENTS, &[Redis, Valkey]),
+            Self::Follow => {
+                (Workload::Follow { names: KeyNames::new(1), followers: FOLLOWERS }, FOLLOWERS + 1, &[Etcd])
+            }
+            Self::RateLimit => {
+                let limiters = Workload::RateLimit { names: KeyNames::new(10_000), burst: 100_000 };
+                (limiters, MANY_CLIENTS, &[System::ValkeyReplicated])
+            }
             Self::SetShards | Self::Failover => (set, MANY_CLIENTS, &[]),
             Self::RedisSet => redis(RedisLoad::Set),
             Self::RedisLock => redis(RedisLoad::Lock),
@@ -207,10 +221,15 @@ impl Comparison {
             clients,
             is_library: matches!(self, Self::SetLibraryAlone | Self::SetLibrary),
             etcd_clients_factor: if self == Self::SetLibrary { ETCD_CLIENTS_FACTOR } else { 1 },
-            warmup_min: if self == Self::GetCold { COLD_WARMUP } else { Duration::ZERO },
+            warmup_min: match self {
+                Self::GetCold => COLD_WARMUP,
+                Self::Follow => FOLLOW_WARMUP,
+                _ => Duration::ZERO,
+            },
             systems,
-            shares_connections: peers.iter().any(|peer| matches!(peer, System::Etcd | System::Nats)),
-            uses_leader: peers.contains(&System::Etcd),
+            shares_connections: self != Self::Follow
+                && peers.iter().any(|peer| matches!(peer, System::Etcd | System::Nats)),
+            uses_leader: peers.contains(&System::Etcd) || self == Self::RateLimit,
             probes: is_large || self == Self::Script,
         }
     }

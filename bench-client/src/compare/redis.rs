@@ -14,6 +14,7 @@ use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
 use crate::encoding::{Protocol, Verb};
 use crate::quorate::{access_keys, increment_by_script, outcome, publish_live};
+use crate::redis_load::{LIMITER_SCRIPT, load_script};
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, RespServers, Session, Target};
 
 const fn verb(name: &'static str) -> Verb {
@@ -58,7 +59,13 @@ impl Target for Redis {
     async fn connect(&self, client: usize) -> Result<RedisSession, Disconnected> {
         let connection = self.connector.connect(std::slice::from_ref(&self.server), client).await?;
         let name = format!("{:x}:{client}", *PROCESS_ID).into();
-        Ok(RedisSession { connection, awaits_replica: self.awaits_replica, name, fetched: Vec::new() })
+        Ok(RedisSession {
+            connection,
+            awaits_replica: self.awaits_replica,
+            name,
+            fetched: Vec::new(),
+            limiter: Bytes::new(),
+        })
     }
 }
 
@@ -69,6 +76,8 @@ pub(crate) struct RedisSession {
     name: Bytes,
     /// The ids of the messages that were fetched last.
     fetched: Vec<Bytes>,
+    /// The SHA-1 of the rate limiter's script. Empty until it is loaded.
+    limiter: Bytes,
 }
 
 fn words<const N: usize>(words: [&'static str; N]) -> [Bytes; N] {
@@ -171,6 +180,16 @@ impl Session for RedisSession {
 
     async fn increment_by_script(&mut self, key: Bytes) -> Result<Outcome, Disconnected> {
         increment_by_script(&mut self.connection, key).await
+    }
+
+    async fn rate_limit(&mut self, key: Bytes, burst: usize) -> Result<Outcome, Disconnected> {
+        if self.limiter.is_empty() {
+            self.limiter = load_script(self, LIMITER_SCRIPT).await?;
+        }
+        Ok(match self.call("EVALSHA", &[self.limiter.clone(), "1".into(), key, "60000".into()]).await? {
+            Reply::Int(calls) if calls.cast_unsigned() > burst as u64 => Outcome::Empty,
+            reply => outcome(&reply),
+        })
     }
 
     async fn acknowledge(&mut self, topic: &Bytes) -> Result<Outcome, Disconnected> {
