@@ -142,7 +142,7 @@ fn a_line_is_stored_as_it_was_sent_or_refused() {
     let node = Node::start();
     let mut socket = node.connect();
     // The first three have Russian words in Windows-1251, where 0xFF is a letter.
-    let cases: [(&[u8], Result<&[u8], &str>); 8] = [
+    let cases: [(&[u8], Result<&[u8], _>); _] = [
         (b"\xcc\xe0\xf0\xe8\xff", Ok(b"\xcc\xe0\xf0\xe8\xff")),
         (b"\xef\xff\xf2\xfc", Err("write \\xff within double quotes")),
         (b"\xf1\xe8\xed\xff\xff", Err("write \\xff within double quotes")),

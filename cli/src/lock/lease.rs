@@ -22,6 +22,11 @@ const RENEWALS_PER_LEASE: u32 = 30;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const UNCONFIRMED: &str = "no node replied in time to renew its lease";
 
+#[expect(clippy::disallowed_methods, reason = "the clock of the server is not available to clients")]
+fn now() -> Instant {
+    Instant::now()
+}
+
 /// A lock with its renewals. They run in a task of their own, because the start of a program and
 /// the list of processes block the thread of the caller.
 pub(super) struct Lease {
@@ -34,7 +39,7 @@ impl Lease {
     /// Renews the lock, because the time of its grant is unknown. Returns `None` if it is lost.
     pub(super) async fn begin(kept: KeptLock, ttl: Duration) -> Option<Self> {
         let kept = Arc::new(kept);
-        let mut renewer = Renewer { kept: Arc::clone(&kept), ttl, renewed_at: Instant::now() };
+        let mut renewer = Renewer { kept: Arc::clone(&kept), ttl, renewed_at: now() };
         renewer.renew().await.ok()?;
         let mut lease = Self { kept, grace: renewer.grace(), renewals: JoinSet::new() };
         lease.renewals.spawn(renewer.run());
@@ -52,7 +57,7 @@ impl Lease {
 
     /// Waits until the program must stop. Returns the reason, and the time for SIGKILL.
     pub(super) async fn end(&mut self) -> (&'static str, Instant) {
-        self.renewals.join_next().await.and_then(Result::ok).unwrap_or((UNCONFIRMED, Instant::now()))
+        self.renewals.join_next().await.and_then(Result::ok).unwrap_or((UNCONFIRMED, now()))
     }
 
     /// Releases the lock. If this fails, the lock is released when its lease ends. Returns true if
@@ -99,15 +104,14 @@ impl Renewer {
             reason = kept.lost() => reason,
             reason = renewals => reason,
         };
-        (reason, self.kill_at().min(Instant::now() + self.grace()))
+        (reason, self.kill_at().min(now() + self.grace()))
     }
 
     async fn renew(&mut self) -> Result<(), &'static str> {
         // After a pause of this process, one attempt may still save the lock.
-        let stop_at =
-            (self.kill_at() - self.grace()).max(Instant::now() + self.grace() / 2).min(self.kill_at());
-        while Instant::now() < stop_at {
-            let sent_at = Instant::now();
+        let stop_at = (self.kill_at() - self.grace()).max(now() + self.grace() / 2).min(self.kill_at());
+        while now() < stop_at {
+            let sent_at = now();
             match timeout_at(stop_at, self.kept.renew_once(self.ttl)).await {
                 Ok(Ok(true)) => {
                     self.renewed_at = sent_at;

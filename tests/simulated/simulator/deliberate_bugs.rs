@@ -37,6 +37,7 @@ pub fn parse(text: &str) -> Result<Bug, String> {
 
 impl Plan {
     /// Changes the plan of a run so that the bug often has an effect, which a check can then find.
+    #[allow(clippy::too_many_lines, reason = "it is one list")]
     pub fn provoke(&mut self, bug: Bug) {
         match bug {
             Bug::AppliedAfterRejection => {

@@ -75,6 +75,10 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, locking
     if let Some(owner) = knowledge.owner.clone().filter(|_| rng.chance(80)) {
         return Op::KeepAlive(KeepAlive { ttl: 1000 + id % 900, owners: vec![owner] });
     }
+    new_request(rng, knowledge, id, locking)
+}
+
+fn new_request(rng: &mut Rng, knowledge: &Knowledge, id: u64, locking: Locking) -> Op {
     let (name, owner) = (name("l", rng.below(LOCKS)), knowledge.owner.clone());
     let mode = match rng.below(10) {
         0..=4 => LockMode::Exclusive,
