@@ -9,10 +9,9 @@ use quorate_protocol::limits::DATABASES;
 use quorate_protocol::reply::Reply;
 use quorate_security::Target;
 
-use crate::computed_keys::Fills;
+use crate::caller_turns::{Fills, OwnerTurns};
 use crate::connections::{Connections, Place};
 use crate::error::Error;
-use crate::locking::OwnerTurns;
 use crate::membership::Memberships;
 use crate::mistakes;
 use crate::options::Options;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::reply::Code;
-use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use crate::arguments::{flag, millis, option};
@@ -21,22 +20,10 @@ use crate::clock::now;
 use crate::error::Error;
 use crate::keys::{Set, versioned};
 use crate::transport::{Request, RetryPolicy};
-use crate::weak_map::WeakMap;
 
 /// After this time, the next caller computes too.
 const FILL_TIME: Duration = Duration::from_secs(10);
 const MARKER_TTL: Duration = Duration::from_hours(24);
-
-pub(crate) type Fills = WeakMap<Bytes, Fill>;
-
-/// The callers of one client that wait for one key.
-#[derive(Debug, Default)]
-pub(crate) struct Fill {
-    /// Held by the caller whose request is at the cluster.
-    asking: Mutex<()>,
-    /// Changes when that request has got a value, or with `Some` an error.
-    outcome: watch::Sender<Option<Error>>,
-}
 
 enum Found {
     Value(Bytes),

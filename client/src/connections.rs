@@ -7,8 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::computed_keys::Fills;
-use crate::locking::OwnerTurns;
+use crate::caller_turns::{Fills, OwnerTurns};
 use crate::membership::Memberships;
 use crate::topic_setup::TopicSetups;
 use crate::transport::{CONCURRENT_CALLS_MAX, Transport};

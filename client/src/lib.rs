@@ -9,7 +9,8 @@
 //! let client = Connector::new(nodes).connect().await?;
 //!
 //! // The client renews a lock until its guard is dropped.
-//! if let Some(lock) = client.lock("invoices", Lock::default().wait(Duration::from_secs(5))).await? {
+//! let options = Lock::default().wait(Duration::from_secs(5));
+//! if let Some(lock) = client.lock("invoices", options).await? {
 //!     println!("fencing token {}", lock.token());
 //! }
 //!
@@ -106,6 +107,7 @@
 #![cfg_attr(not(feature = "tasks"), allow(dead_code, unreachable_pub, reason = "tasks use the rest"))]
 
 mod arguments;
+mod caller_turns;
 mod claim;
 mod client;
 mod clock;

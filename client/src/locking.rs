@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::reply::{Code, Failure};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::locks::Lock;
 use crate::mistakes;
-use crate::weak_map::WeakMap;
 
 /// Lets the calls of one client that name the same lock and owner take turns. The cluster would
 /// give them all one grant, which the first guard to be dropped would release.
@@ -48,7 +47,8 @@ impl Client {
     /// # use quorate_client::{Client, Error, Lock};
     /// # async fn write_report(token: u64) {}
     /// # async fn example(client: Client) -> Result<(), Error> {
-    /// if let Some(lock) = client.lock("report", Lock::default().wait(Duration::from_secs(10))).await? {
+    /// let options = Lock::default().wait(Duration::from_secs(10));
+    /// if let Some(lock) = client.lock("report", options).await? {
     ///     tokio::select! {
     ///         () = write_report(lock.token()) => {}
     ///         reason = lock.lost() => println!("the lock is lost: {reason}"),

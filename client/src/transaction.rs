@@ -205,8 +205,8 @@ impl Transaction {
     }
 
     /// LOCK. The reply is the fencing token. If the lock is not free, the transaction is aborted. A
-    /// transaction cannot wait, so [`Lock::wait`] is rejected. The lock has no guard: it ends with its
-    /// lease, or with [`Transaction::unlock`].
+    /// transaction cannot wait, so [`Lock::wait`] is rejected. The lock has no guard: it ends with
+    /// its lease, or with [`Transaction::unlock`].
     pub fn lock(self, name: impl Into<Bytes>, options: Lock) -> Self {
         self.add("LOCK", options.with_owner().request(name.into()).args)
     }

@@ -63,7 +63,7 @@ impl Model {
     }
 
     /// Releases and grants all that can be. Returns true if a request still waits then.
-    fn is_deadlocked(mut self) -> bool {
+    fn ends_in_deadlock(mut self) -> bool {
         let modes: BTreeMap<u64, LockMode> = self.holds.iter().map(|hold| (hold.token, hold.mode)).collect();
         loop {
             self.holds.retain(|hold| {
@@ -152,14 +152,14 @@ impl LockRules {
         if is_refused {
             let at = if model.holds.iter().any(is_own) { 0 } else { model.waits.len() };
             model.waits.insert(at, request);
-            return if model.is_deadlocked() { Ok(()) } else { Err("all owners could finish") };
+            return if model.ends_in_deadlock() { Ok(()) } else { Err("all owners could finish") };
         }
         let first = model.waits.iter().find(|wait| wait.name == op.name);
         if first.is_none_or(|first| reply.is_none() && is_own(first)) && model.admits(&request) {
             return Err("the holders admit it");
         }
         // Below this level, a withdrawn change between SHARED and SLOTS can leave a deadlock.
-        let is_missed = step.ctx.level.has(LevelChange::NestedLocksSearched) && model.is_deadlocked();
+        let is_missed = step.ctx.level.has(LevelChange::NestedLocksSearched) && model.ends_in_deadlock();
         if is_missed { Err("some owners now wait forever") } else { Ok(()) }
     }
 

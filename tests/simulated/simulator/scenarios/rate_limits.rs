@@ -1,8 +1,8 @@
-//! Clients on all nodes use two rate limits, while nodes crash or are cut off. They repeat each call
-//! in their client sessions until it has a verdict, and sometimes once more.
+//! Clients on all nodes use two rate limits, while nodes crash or are cut off. They repeat each
+//! call in their client sessions until it has a verdict, and sometimes once more.
 //!
-//! The *quota* does not refill during the scenario, so exactly its units must be allowed, each once.
-//! The *rate* must allow no more than its terms in any span of time, and must refill as they say.
+//! The *quota* does not refill during the scenario, so exactly its units must be allowed, each
+//! once. The *rate* must allow no more than its terms in any span of time, and must refill.
 
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::id::{ClientId, ShardId};

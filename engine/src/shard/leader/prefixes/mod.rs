@@ -1,8 +1,8 @@
 //! The indexes from which the leader answers GETPREFIX.
 //!
 //! Keys are stored in the order of their hashes, so only the prefixes in use have a sorted index.
-//! A scan in steps builds it, while writes keep it current. The scan of a database goes round for as
-//! long as any prefix needs it, and a prefix is complete one round after its first request.
+//! A scan in steps builds it, while writes keep it current. The scan of a database goes round for
+//! as long as any prefix needs it, and a prefix is complete one round after its first request.
 //!
 //! Invariants:
 //! - After `refresh`, a complete index has exactly the string keys of its prefix in the applied
