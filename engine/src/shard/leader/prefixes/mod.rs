@@ -37,6 +37,8 @@ pub(super) const NO_REVISION: u64 = u64::MAX;
 const REFUSED: u64 = u64::MAX - 1;
 /// The memory of a prefix, without its text and its index.
 const PREFIX_BYTES: usize = 1024;
+/// The work of examining a key in a scan, which mostly waits for memory.
+const KEY_WORK: usize = 4;
 /// Unused indexes are dropped this often.
 const CLEANUP_US: u64 = 1_000_000;
 
@@ -296,13 +298,12 @@ impl Prefixes {
         self.databases.values().any(|of_database| !of_database.building.is_empty())
     }
 
-    /// Continues the scans: each by one step, and by more while the budget lasts. A key is one unit
-    /// of work.
+    /// Continues the scans: each by one step, and by more while the budget lasts.
     pub(super) fn scan(&mut self, applied: &AppliedState, budget: &mut TurnBudget) {
         for (&database, of_database) in &mut self.databases {
             while !of_database.building.is_empty() {
                 of_database.scan_step(database, budget.shard_share(), applied, &mut self.shared);
-                budget.spend(budget.shard_share());
+                budget.spend(budget.shard_share() * KEY_WORK);
                 if !budget.has_room() {
                     break;
                 }

@@ -171,7 +171,6 @@ impl WaitingReads {
         reads: &mut Reads,
         budget: &mut TurnBudget,
     ) {
-        self.prefixes.scan(cx.applied, budget);
         self.note_changed_prefixes();
         while (budget.has_room() || self.work_in_turn < budget.shard_share()) && self.has_due(cx.now) {
             // Usually each read has a connection of its own.
@@ -187,6 +186,8 @@ impl WaitingReads {
                 self.advance(cx, time_ms, key);
             }
         }
+        self.prefixes.scan(cx.applied, budget);
+        self.note_changed_prefixes();
         self.is_over_budget = self.has_due(cx.now) || self.prefixes.is_scanning();
     }
 
