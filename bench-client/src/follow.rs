@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::client::Client;
 use crate::key_distribution::KeyNames;
+use crate::key_writes::write_keys;
 use crate::message::{age_ns, stamped};
-use crate::preparation::write_keys;
 use crate::system_under_test::{Disconnected, Session};
 
 pub(crate) const VALUE_BYTES: usize = 128;

@@ -11,6 +11,7 @@ mod failover;
 mod follow;
 mod interrupt;
 mod key_distribution;
+mod key_writes;
 mod library;
 mod live;
 mod load_generator;

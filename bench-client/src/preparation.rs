@@ -8,8 +8,9 @@ use tokio::task::{JoinSet, LocalSet};
 use crate::client::Shared;
 use crate::clock::now_ns;
 use crate::key_distribution::KeyNames;
+use crate::key_writes::{try_write_keys, write_keys};
 use crate::message::stamped;
-use crate::system_under_test::{Disconnected, KeyRequest, Outcome, Session, Target};
+use crate::system_under_test::{Disconnected, Outcome, Session, Target};
 use crate::workload::Workload;
 
 /// The number of keys that a client writes together before a measurement, or removes together after
@@ -113,39 +114,6 @@ async fn write_keys_with_retries(
         tokio::time::sleep(WRITE_RETRY_PAUSE).await;
     }
     write_keys(session, keys, fields, value).await
-}
-
-pub(crate) async fn write_keys(
-    session: &mut impl Session,
-    keys: &[Bytes],
-    fields: &[Bytes],
-    value: &Bytes,
-) -> Result<(), Disconnected> {
-    let refused = try_write_keys(session, keys, fields, value).await?;
-    refused.map_or(Ok(()), |reason| Err(Disconnected(format!("a key cannot be written: {reason}"))))
-}
-
-/// Returns the reason if a write is refused.
-async fn try_write_keys(
-    session: &mut impl Session,
-    keys: &[Bytes],
-    fields: &[Bytes],
-    value: &Bytes,
-) -> Result<Option<String>, Disconnected> {
-    let requests: Vec<_> = keys.iter().cloned().map(KeyRequest::Set).collect();
-    let mut refused = None;
-    let mut done = |_, outcome| {
-        if let Outcome::Refused(reason) = outcome {
-            refused = Some(reason);
-        }
-    };
-    if fields.is_empty() {
-        session.access_keys(&requests, value, &mut done).await?;
-    }
-    for field in fields {
-        session.access_field(&requests, field, value, &mut done).await?;
-    }
-    Ok(refused)
 }
 
 /// Removes the keys or the topic of the measurement.

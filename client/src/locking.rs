@@ -21,18 +21,6 @@ use crate::kept_lock::KeptLock;
 use crate::locks::Lock;
 use crate::mistakes;
 
-/// Lets the calls of one client that name the same lock and owner take turns. The cluster would
-/// give them all one grant, which the first guard to be dropped would release.
-#[derive(Debug, Default)]
-pub(crate) struct OwnerTurns {
-    /// Held until the future or the guard is dropped.
-    of_caller: Turns,
-    /// Held until the request is withdrawn or the lock is released, which may be later.
-    at_cluster: Turns,
-}
-
-type Turns = WeakMap<(Bytes, Bytes), Mutex<()>>;
-
 impl Client {
     /// LOCK: acquires a lock, and returns its guard. Returns `None` if the lock was not granted
     /// within the waiting time.

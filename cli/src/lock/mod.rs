@@ -173,7 +173,7 @@ impl<'a> Runner<'a> {
                         program.note_end(status);
                         break status;
                     }
-                    // Whoever kills the guard means the program, which must not run without one.
+                    // The program must not run without its guard.
                     None => break ExitStatus::from_raw(Signal::KILL.as_raw()),
                 },
                 status = program.wait() => break status,

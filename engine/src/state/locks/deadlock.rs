@@ -6,7 +6,7 @@
 //! the end are deadlocked. (Holt, "Some deadlock properties of computer systems", 1972.)
 //!
 //! A request can name *outer* locks (WITHIN), which may have other owners. Their holders keep them
-//! until that request is granted. So its owner blocks whoever waits for them, even itself.
+//! until that request is granted. So its owner blocks all that wait for them, even itself.
 //!
 //! Invariant: before a request begins to wait, no set of owners is deadlocked. So a new deadlock
 //! contains the owner of the new request, and only owners that wait for this owner, directly or
