@@ -33,6 +33,10 @@ wire_struct! {
 impl RateLimit {
     /// The highest limit, cost and burst. Each language can represent it.
     pub const UNITS_MAX: u64 = (1 << 53) - 1;
+    /// A key can have limits with this many periods at a time.
+    pub const PERIODS_MAX: usize = 8;
+    /// Each of them takes at most this much of its value.
+    pub const BUCKET_BYTES_MAX: usize = 72;
     /// The value of the key is never longer.
-    pub const VALUE_BYTES_MAX: usize = 64;
+    pub const VALUE_BYTES_MAX: usize = Self::PERIODS_MAX * Self::BUCKET_BYTES_MAX;
 }

@@ -23,7 +23,7 @@ use super::request::{RequestKey, Write};
 use crate::deliberate_bugs::Bug;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::output::PendingOutput;
-use crate::state::keys::rate_limit::{Bucket, Verdict};
+use crate::state::keys::rate_limit::{Buckets, Verdict};
 use crate::state::outcome::Requester;
 
 /// A call that is accepted for the log, and not applied yet.
@@ -35,10 +35,9 @@ struct Call {
     refusals: Vec<(Requester, u32, Verdict)>,
 }
 
-#[derive(Clone, Copy)]
 enum Forecast {
-    /// The bucket after all calls in progress.
-    Certain(Bucket),
+    /// The buckets after all calls in progress.
+    Certain(Buckets),
     /// Another write of the key is in progress, and is applied with or before this many calls.
     After(usize),
 }
@@ -87,13 +86,15 @@ impl RateLimits {
             return false;
         }
         let limiter = self.limiters.get_mut(&op.key);
-        let bucket = match limiter.as_ref().map(|limiter| limiter.forecast) {
-            Some(Forecast::Certain(bucket)) => Some(bucket),
-            None if is_open => cx.applied.state.keys.bucket(&op.key, cx.applied.time_ms),
+        let decide = |buckets: &Buckets| buckets.decide(op.terms, time_ms);
+        let verdict = match limiter.as_ref().map(|limiter| &limiter.forecast) {
+            Some(Forecast::Certain(buckets)) => decide(buckets),
+            None if is_open => {
+                cx.applied.state.keys.buckets(&op.key, cx.applied.time_ms).as_ref().and_then(decide)
+            }
             _ => None,
         };
-        let verdict = bucket.map(|bucket| bucket.call(op.terms, time_ms));
-        let Some(verdict) = verdict.filter(|verdict| verdict.filled.is_none()) else { return false };
+        let Some(verdict) = verdict.filter(|verdict| !verdict.is_allowed()) else { return false };
         if let Some(last) = limiter.and_then(|limiter| limiter.calls.back_mut()) {
             last.refusals.push((requester, write.attempt, verdict));
             self.refusals += 1;
@@ -131,17 +132,17 @@ impl RateLimits {
         let is_new = self.is_new(cx, &requester);
         self.in_sessions.extend(place_in_session(&requester));
         let limiter = self.limiters.entry(op.key.clone()).or_insert_with(|| {
-            let bucket = cx.applied.state.keys.bucket(&op.key, cx.applied.time_ms).filter(|_| is_alone);
+            let buckets = cx.applied.state.keys.buckets(&op.key, cx.applied.time_ms).filter(|_| is_alone);
             Limiter {
                 calls: VecDeque::with_capacity(1),
-                forecast: bucket.map_or(Forecast::After(1), Forecast::Certain),
+                forecast: buckets.map_or(Forecast::After(1), Forecast::Certain),
             }
         });
         let call = Call { requester, terms: op.terms, time_ms, refusals: Vec::new() };
         if !is_new {
             limiter.forecast = Forecast::After(limiter.calls.len() + 1);
-        } else if let Forecast::Certain(bucket) = limiter.forecast {
-            limiter.forecast = Forecast::Certain(call.applied_to(bucket));
+        } else if let Forecast::Certain(buckets) = &mut limiter.forecast {
+            buckets.call(call.terms, call.time_ms);
         }
         limiter.calls.push_back(call);
     }
@@ -169,9 +170,11 @@ impl RateLimits {
         match limiter.forecast {
             _ if limiter.calls.is_empty() => _ = self.limiters.remove(key),
             Forecast::After(1) => {
-                if let Some(bucket) = applied.state.keys.bucket(key, applied.time_ms) {
-                    let last = limiter.calls.iter().fold(bucket, |bucket, call| call.applied_to(bucket));
-                    limiter.forecast = Forecast::Certain(last);
+                if let Some(mut buckets) = applied.state.keys.buckets(key, applied.time_ms) {
+                    for call in &limiter.calls {
+                        buckets.call(call.terms, call.time_ms);
+                    }
+                    limiter.forecast = Forecast::Certain(buckets);
                 }
             }
             Forecast::After(calls) => limiter.forecast = Forecast::After(calls - 1),
@@ -184,11 +187,5 @@ impl RateLimits {
         for (requester, attempt, _) in calls.flat_map(|call| call.refusals) {
             output.reject(&requester, attempt, Response::Moved);
         }
-    }
-}
-
-impl Call {
-    fn applied_to(&self, bucket: Bucket) -> Bucket {
-        bucket.call(self.terms, self.time_ms).filled.unwrap_or(bucket)
     }
 }

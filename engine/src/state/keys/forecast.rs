@@ -209,7 +209,7 @@ impl<'a> Forecast<'a> {
             Op::SetBit(op) => self.overwrite(&op.key, Some(bit_place(op.offset).0), 1),
             Op::Incr(op) => self.incr(&op.key, op.by),
             Op::IncrByFloat(op) => self.incr_by_float(&op.key, &op.by),
-            Op::RateLimit(op) => self.write(&op.key, |_| None, Key::with_len(RateLimit::VALUE_BYTES_MAX)),
+            Op::RateLimit(op) => self.rate_limit(&op.key),
             Op::Rename(op) => self.rename(&op.from, &op.to, !op.absent),
             Op::Move(op) => self.rename(&op.from, &op.to, false),
             Op::Copy(op) => {
@@ -390,6 +390,14 @@ impl<'a> Forecast<'a> {
                 |_| None,
                 Key { digits: INTEGER_BYTES_MAX, ..Key::with_len(INTEGER_BYTES_MAX) },
             ),
+        }
+    }
+
+    /// No transaction has this command, so its memory may be an estimate. An existing key counts as
+    /// unchanged, so that a full node goes on serving its callers.
+    fn rate_limit(&mut self, name: &'a Bytes) {
+        if self.get(name).exists != Some(true) {
+            self.write(name, |_| Some(true), Key::with_len(RateLimit::BUCKET_BYTES_MAX));
         }
     }
 
