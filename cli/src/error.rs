@@ -70,6 +70,12 @@ impl From<Error> for CliError {
                     failure.text
                 ),
             },
+            Error::Refused(failure) if failure.text.starts_with("unknown opcode") => Self {
+                exit: REFUSED,
+                code: failure.code.word(),
+                text: "the node is older than this program, and lacks the command; upgrade the nodes"
+                    .to_owned(),
+            },
             Error::Refused(failure) => Self { exit: REFUSED, code: failure.code.word(), text: failure.text },
             Error::InDoubt(_) => Self { code: "INDOUBT", ..Self::new(IN_DOUBT, error.to_string()) },
             // The cause then says what to do.

@@ -40,6 +40,11 @@ pub(crate) async fn run(
             let (mut states, mut printed) = (client.follow(name.clone()), None);
             while !screen.has_failed() {
                 let value = states.next().await?.map(|(value, _)| value);
+                if printed.is_none() && value.is_none() {
+                    screen.note(
+                        "no key has this name yet; to follow all keys that begin with it, add --prefix",
+                    );
+                }
                 // As with a prefix, a write of the same value is no change.
                 if printed.as_ref() != Some(&value) {
                     print_change(screen, &name, value.as_ref());

@@ -29,7 +29,7 @@ CACHEINFO price             shows its MESI state, and which nodes cache it
 
 HELP LOCK                   explains one command
 HELP COMMANDS               lists all commands
-HELP topic                  locks, deadlock, queues, messages, keys, cache,
+HELP locks                  or deadlock, queues, messages, keys, cache,
                             hashes, scripts, cluster, connection, typing
 QUIT                        closes this connection";
 
@@ -63,12 +63,13 @@ A LOCK that would close a cycle of waiting owners gets the error -DEADLOCK,
 which names the cycle. To see it, open two connections, and type in this order:
 
 first connection            second connection
-LOCK a
-                            LOCK b
-LOCK b WAIT 5m
-                            LOCK a WAIT 5m      gets -DEADLOCK
-                            UNLOCK b            now the first one gets b
+LOCK {x}a
+                            LOCK {x}b
+LOCK {x}b WAIT 5m
+                            LOCK {x}a WAIT 5m   gets -DEADLOCK
+                            UNLOCK {x}b         now the first one gets it
 
+With several shards, a cycle is found only among locks with the same {tag}.
 LOCKWAITS shows who waits for whom. A holder with a lease, as after
 LOCK a TTL 10s, loses its lock at the end of the lease. In both cases, the
 leader logs DEADLOCK DETECTED.",

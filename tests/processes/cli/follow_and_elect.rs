@@ -43,6 +43,7 @@ fn a_key_is_followed_in_its_database_and_across_a_restart() {
     let mut cluster = Cluster::start(1);
     let url = format!("quorate://{}/3", cluster.address(1));
     let mut follower = Dialog::piped(quorate_command(&cluster, 1, &["--url", &url, "follow", "k"]));
+    assert!(follower.expect("\n").ends_with("add --prefix\n"));
     assert_eq!(follower.expect("\n"), "del k\n");
     stdout(&cluster, &["SET", "k", "in database 0"]);
     stdout(&cluster, &["--url", &url, "SET", "k", "one"]);
