@@ -5,10 +5,9 @@ use quorate_protocol::command::{Family, Spec};
 /// The values for the placeholders that are no key, lock, topic or channel. An unknown placeholder
 /// fails the test, so that the author of a new command must say which kind it is.
 const VALUES: &[(&str, &str)] = &[
-    (
-        "1",
-        "n limit ms s seconds token offset start end index increment count slots bits unix-seconds unix-ms 0-9",
-    ),
+    ("1", "n limit s seconds token offset start end index increment count slots bits unix-seconds 0-9"),
+    ("1000", "ms"),
+    ("1000000000000", "unix-ms"),
     ("0", "cursor database shard version revision mark"),
     (
         "word",

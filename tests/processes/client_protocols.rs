@@ -252,7 +252,9 @@ fn an_incomplete_request_has_no_effect() {
             socket.send(&bytes[..cut]);
             if cut % 2 == 0 {
                 socket.stream.shutdown(Shutdown::Write).expect("the connection is open");
-                assert_eq!(socket.rest(), "", "an incomplete request must get no reply");
+                // A person has typed the line, and is told that it has not run.
+                let is_line = bytes[..cut].starts_with(b"S");
+                assert_eq!(socket.rest().get(..4).unwrap_or(""), if is_line { "-ERR" } else { "" }, "{cut}");
             }
         }
     }

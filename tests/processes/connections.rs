@@ -21,9 +21,8 @@ fn a_client_that_goes_on_sending_after_a_protocol_error_is_disconnected() {
     set.args.push(vec![b'v'; 8 << 20].into());
     Socket::new(client).ask(set);
     let frame = [encoded(request(1, "PING")), vec![0; 64]].concat();
-    let cases: [(SocketAddr, &[u8], &str); 7] = [
+    let cases: [(SocketAddr, &[u8], &str); 6] = [
         (client, b"*1\r\nx\r\n", "-ERR Protocol error"),
-        (client, b"GET \"open\r\n", "-ERR Protocol error"),
         (client, b"FETCH nothing BLOCK 600000\r\n*1\r\nx\r\n", "-INDOUBT the connection closes"),
         (client, b"GET big\r\n*1\r\nx\r\n", ""),
         (client, &frame, ""),

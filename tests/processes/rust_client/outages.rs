@@ -22,7 +22,9 @@ async fn calls_outlast_a_frozen_leader_and_give_up_without_a_majority() {
 
     // The client uses the next node, which is now alone.
     cluster.kill((leader + 1) % 3 + 1);
-    let calls = async { tokio::join!(client.set("k", "v", Set::default()), client.get("k")) };
-    let (write, read) = timeout(Duration::from_secs(25), calls).await.expect("no call waits for 30 s");
+    let limit = Duration::from_secs(25);
+    let write = timeout(limit, client.set("k", "v", Set::default())).await.expect("no write waits for 30 s");
+    // If that node leads, it may rightly answer a read until its lease ends. By now it has ended.
+    let read = timeout(limit, client.get("k")).await.expect("no read waits for 30 s");
     assert!(write.is_err() && read.is_err(), "{write:?} {read:?}");
 }

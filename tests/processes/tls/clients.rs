@@ -199,7 +199,8 @@ fn a_client_that_closes_its_side_gets_its_replies_but_no_lock() {
     let mut socket = root(&cluster);
     socket.send(b"SET k w\r\nGET k\r\nSET k cut-off");
     socket.stream.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(socket.rest().lines().collect::<Vec<_>>(), ["+OK", "w"]);
+    let rest = socket.rest();
+    assert!(rest.starts_with("+OK\r\nw\r\n-ERR") && rest.lines().count() == 3, "{rest}");
     assert_eq!(holder.ask("GET k"), "w");
 }
 
