@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::times::{LIKE_SECONDS, TOO_LATE, UNCLEAR_MS, duration_ms, not_unix_ms};
+use super::times::{LIKE_SECONDS, UNCLEAR_MS, duration_ms, is_in_smaller_unit, not_unix_ms};
 use crate::database::Database;
 use crate::limits::{
     ADDRESS_MAX, DELAY_MAX, DURATION_MAX, KEY_MAX, KEYS_PER_COMMAND_MAX, MANY_MAX, NAME_MAX, VALUE_MAX,
@@ -244,7 +244,7 @@ impl<'a> Words<'a> {
     /// means a delay or a time of day.
     pub(super) fn due_ms(&mut self, what: &str) -> Result<u64, Failure> {
         let ms = self.unix_ms(what, 1)?;
-        let is_doubtful = TOO_LATE.contains(&ms) || (self.is_typed && ms < *LIKE_SECONDS.start());
+        let is_doubtful = is_in_smaller_unit(ms) || (self.is_typed && ms < *LIKE_SECONDS.start());
         if is_doubtful { Err(not_unix_ms(what, ms)) } else { Ok(ms) }
     }
 

@@ -13,8 +13,14 @@ pub(super) const UNCLEAR_MS: RangeInclusive<i64> = 1..=999;
 
 /// As milliseconds, these Unix times lie in 1970. As seconds, they lie between 2001 and 2286.
 pub(super) const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=9_999_999_999;
-/// These Unix times lie after the year 33,000, where a present time in a smaller unit ends up.
-pub(super) const TOO_LATE: RangeInclusive<u64> = 1_000_000_000_000_000..=u64::MAX;
+/// As milliseconds, these Unix times lie between 2017 and 2096.
+const THIS_CENTURY: RangeInclusive<u64> = 1_500_000_000_000..=4_000_000_000_000;
+
+/// Returns whether `ms` looks like a present time in microseconds or nanoseconds. Other huge times
+/// are valid, because programs use their largest number for "never".
+pub(super) fn is_in_smaller_unit(ms: u64) -> bool {
+    [1_000, 1_000_000].iter().any(|factor| THIS_CENTURY.contains(&(ms / factor)))
+}
 
 /// Parses a duration: a whole number of milliseconds, or a whole number with one of the `UNITS`.
 pub(super) fn duration_ms(word: &[u8]) -> Option<u64> {
@@ -28,7 +34,7 @@ pub(super) fn duration_ms(word: &[u8]) -> Option<u64> {
 
 /// The error for a Unix time in the wrong unit. `what` names the option.
 pub(super) fn not_unix_ms(what: &str, ms: u64) -> Failure {
-    let place = if TOO_LATE.contains(&ms) { "after the year 33,000" } else { "in 1970" };
+    let place = if is_in_smaller_unit(ms) { "after the year 33,000" } else { "in 1970" };
     let advice = if what == "AT" { "; for a time from now, use DELAY" } else { "" };
     let text = format!("syntax error: {what} takes milliseconds since 1970, so {ms} lies {place}{advice}");
     Failure { code: Code::Err, text }
@@ -52,5 +58,5 @@ pub fn doubtful_deadline(op: &Op) -> Option<String> {
     }
     let text =
         "the deadline lies after the year 33,000. Is it in milliseconds? EXAT and EXPIREAT take seconds";
-    TOO_LATE.contains(ms).then(|| text.to_owned())
+    is_in_smaller_unit(*ms).then(|| text.to_owned())
 }
