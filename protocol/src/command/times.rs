@@ -13,6 +13,8 @@ pub(super) const UNCLEAR_MS: RangeInclusive<i64> = 1..=999;
 
 /// As milliseconds, these Unix times lie in 1970. As seconds, they lie between 2001 and 2286.
 pub(super) const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=9_999_999_999;
+/// The parser has capped the deadline of a key, so only this says that its unit is too small.
+const TOO_LATE: RangeInclusive<u64> = 1_000_000_000_000_000..=u64::MAX;
 /// As milliseconds, these Unix times lie between 2017 and 2096.
 const THIS_CENTURY: RangeInclusive<u64> = 1_500_000_000_000..=4_000_000_000_000;
 
@@ -58,5 +60,5 @@ pub fn doubtful_deadline(op: &Op) -> Option<String> {
     }
     let text =
         "the deadline lies after the year 33,000. Is it in milliseconds? EXAT and EXPIREAT take seconds";
-    is_in_smaller_unit(*ms).then(|| text.to_owned())
+    TOO_LATE.contains(ms).then(|| text.to_owned())
 }
