@@ -180,6 +180,7 @@ impl<'a> Generator<'a> {
             "value" | "message" | "script" | "increment" => self.value(),
             "pattern" => (*self.pick(&["*", "a*", "*1*1*x", "[", "\\"])).into(),
             "rule" => (*self.pick(&["on", "~*", "+@all", "-get", "reset", ">0123456789abcdef"])).into(),
+            "period" => [self.number(), (*self.pick(&["ms", "s", "d"])).into()].concat().into(),
             "host:peerport" => "node.invalid:7412".into(),
             "sha1" => DIGITS.slice(..40),
             "id" | "token" | "owner" | "version" if !self.one_in(4) => self.seen_number(),

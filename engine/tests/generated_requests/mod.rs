@@ -48,10 +48,10 @@ fn no_generated_request_harms_a_shard() {
 #[test]
 fn known_faults_are_found() {
     for (first_seed, level, bug, words) in [
-        (627, 2, None, ["the replies exceed their limit", "RENAME"]),
-        (264, 2, None, ["a transaction with short replies is refused", "SETBIT"]),
-        (23, 2, Some(Bug::OrphanedReplyRefused), ["a snapshot does not load", "without a session"]),
-        (2846, 3, Some(Bug::GapNotHashed), ["the writer refuses its snapshot", "footer"]),
+        (827, 2, None, ["the replies exceed their limit", "RENAME"]),
+        (692, 2, None, ["a transaction with short replies is refused", "SETBIT"]),
+        (47, 2, Some(Bug::OrphanedReplyRefused), ["a snapshot does not load", "without a session"]),
+        (3962, 3, Some(Bug::GapNotHashed), ["the writer refuses its snapshot", "footer"]),
     ] {
         let finds = |&seed: &_| {
             let (found, _) = run::run(&input(seed), FeatureLevel(level), ActiveBug(bug));

@@ -246,7 +246,7 @@ impl Run<'_> {
                 let is_right = self.are_replies_too_long(op);
                 self.check(is_right, "a transaction with short replies is refused", op);
             }
-        } else if !matches!((op, &reply), (Op::Multi(_), Reply::Nil)) {
+        } else if !matches!((op, &reply), (Op::Multi(_), Reply::Nil) | (Op::RateLimit(_), _)) {
             let real_bytes = value_bytes(op, &reply);
             let is_within_limit = real_bytes <= VALUES_MAX || !matches!(op, Op::Multi(_));
             self.check(is_within_limit, "the replies exceed their limit", op);

@@ -60,10 +60,10 @@ fn reads_after_a_miss_are_served_from_the_nodes_cache() {
     assert_eq!(counts(&cluster), [1 + 3, reads - 1 + 2], "each read is a hit or a miss");
 }
 
-/// A node keeps a cached key for some seconds after the last read. If its clients read no key of
-/// the shard for ten seconds, it drops the key.
+/// A node keeps a cached key for a minute after the last read. If its clients read no key of the
+/// shard for two minutes, it drops the key.
 #[test]
-fn a_cached_key_stays_for_seconds_and_is_dropped_without_reads() {
+fn a_cached_key_stays_for_a_minute_and_is_dropped_without_reads() {
     let mut cluster = start();
     let (one, two) = (cluster.connect(1), cluster.connect(2));
     let shard = (0..16).find(|shard| cluster.leader(*shard) != Some(2)).expect("each node leads some shards");
@@ -72,10 +72,10 @@ fn a_cached_key_stays_for_seconds_and_is_dropped_without_reads() {
         |cluster: &mut ThreadCluster| ask_values(cluster, one, &format!("CACHEINFO {key}"), "node") == ["2"];
     assert_eq!(cluster.ask_inline(one, &format!("SET {key} Alice")), "+OK");
     assert_eq!(cluster.ask_last(two, &format!("GET {key}")), "Alice");
-    cluster.run_for(3_000_000);
+    cluster.run_for(60_000_000);
     assert!(is_cached(&mut cluster));
     assert_eq!(cluster.ask_last(two, &format!("GET {key}")), "Alice");
     assert_eq!(cluster.metric::<u64>(2, HITS), 1);
-    cluster.run_for(15_000_000);
-    assert!(!is_cached(&mut cluster), "the node must drop the key soon after ten seconds without reads");
+    cluster.run_for(125_000_000);
+    assert!(!is_cached(&mut cluster), "the node must drop the key soon after two minutes without reads");
 }

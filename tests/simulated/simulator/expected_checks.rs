@@ -83,10 +83,11 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::GrantTimesForgotten => Property("ages of locks"),
         Bug::LostLockUnreported => Property("lost locks are reported"),
         Bug::PassingCommandWaits => Property("UNLOCK passes waiting commands"),
-        Bug::DeadlockIgnored => Property("deadlock"),
-        Bug::OuterLocksIgnored | Bug::OuterTokensIgnored | Bug::RepeatedLockGranted | Bug::SlotsKeptApart => {
-            Property(lock_rules::PROPERTY)
-        }
+        Bug::DeadlockIgnored
+        | Bug::OuterLocksIgnored
+        | Bug::OuterTokensIgnored
+        | Bug::RepeatedLockGranted
+        | Bug::SlotsKeptApart => Property(lock_rules::PROPERTY),
         Bug::FenceIgnored => Property("fenced writes"),
         Bug::FlushCrossesDatabases
         | Bug::DurableKeysEvicted

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Reply and memory are never too low. They are exact unless `is_exact` is false, which needs a
 //!   condition or a sum on a key that an earlier command has changed, or a very long number.
+//! - RATELIMIT, which no transaction contains, is only estimated. Its key has a small maximum size.
 //! - Transactions are refused by these figures, so any change of them is a `LevelChange`.
 
 mod hashes;

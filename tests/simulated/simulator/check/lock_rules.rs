@@ -102,6 +102,9 @@ impl Model {
 pub struct LockRules {
     /// The outer locks of the request that has begun to wait last, by its lock and its owner.
     within: BTreeMap<(Bytes, Bytes), Vec<Fence>>,
+    /// The lock and the owner of each request that has got its place in the queue as an upgrade.
+    /// It keeps this place if the owner loses the lock.
+    upgrades: BTreeSet<(Bytes, Bytes)>,
     /// The executed LOCKs without OWNER.
     unnamed: BTreeSet<Requester>,
     last_token: u64,
@@ -144,13 +147,27 @@ impl LockRules {
         // The state no longer shows the place of a request that this one has replaced.
         let has_replaced = step.replies.values().any(|reply| has_code(reply, Code::InDoubt));
         let is_refused = reply.is_some_and(|reply| has_code(reply, Code::Deadlock)) && !has_replaced;
+        let key = (request.name.clone(), request.owner.clone());
+        let is_new_wait = reply.is_none() && !has_replaced;
+        if is_new_wait {
+            self.upgrades.remove(&key);
+        }
         if step.state.locks.len() > ROWS_MAX || !(is_refused || matches!(reply, None | Some(Reply::Nil))) {
             return Ok(());
         }
         let mut model = self.model(step, &op.name);
         let is_own = |row: &Row| (&row.name, &row.owner) == (&request.name, &request.owner);
+        let is_upgrade = model.holds.iter().any(is_own);
+        if is_new_wait && is_upgrade {
+            self.upgrades.insert(key);
+        }
         if is_refused {
-            let at = if model.holds.iter().any(is_own) { 0 } else { model.waits.len() };
+            let is_ahead = |wait: &Row| {
+                !is_upgrade
+                    || (wait.name == op.name
+                        && self.upgrades.contains(&(op.name.clone(), wait.owner.clone())))
+            };
+            let at = model.waits.iter().rposition(is_ahead).map_or(0, |last| last + 1);
             model.waits.insert(at, request);
             return if model.ends_in_deadlock() { Ok(()) } else { Err("all owners could finish") };
         }
