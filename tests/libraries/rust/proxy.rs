@@ -58,9 +58,11 @@ impl Proxy {
         };
         self.connections.fetch_add(1, Ordering::Relaxed);
         let result = tokio::select! {
+            // A reply that was held back must not pass after the cut.
+            biased;
+            () = self.cut.notified() => Ok(()),
             result = replies => result,
             result = tokio::io::copy(&mut from_client, &mut to_node) => result.map(drop),
-            () = self.cut.notified() => Ok(()),
         };
         self.connections.fetch_sub(1, Ordering::Relaxed);
         result
