@@ -146,6 +146,7 @@ fn a_lease_survives_pauses_between_reads_and_ends_without_reads() {
         (80..=120).contains(&request_count),
         "the lease is renewed about ten times a second: {request_count} in 9 s"
     );
+    cluster.run_for(110 * SECOND);
     assert!(cluster.two.caches("k"));
     cluster.run_for(2 * SECOND);
     assert!(!cluster.two.caches("k"), "the lease has ended");
