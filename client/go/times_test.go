@@ -148,7 +148,9 @@ func TestATimeFromTheWrongUnitIsRefusedButAPastOneMeansNow(t *testing.T) {
 		is(t, firstError(topic.History(ctx, quorate.HistoryFilter{Until: at})), quorate.ErrInvalid, "Until")
 	}
 	for _, at := range []time.Time{time.Unix(0, 0), time.Unix(-5, 0), time.Now().AddDate(-20, 0, 0)} {
-		equal(t, stateOf(topic, must(topic.Publish(ctx, 1, &quorate.PublishOptions{At: at}))), "ready 0")
+		// The job is delayed until the next tick of its shard's clock.
+		id := must(topic.Publish(ctx, 1, &quorate.PublishOptions{At: at}))
+		eventually(t, func() bool { return stateOf(topic, id) == "ready 0" })
 		is(t, firstError(topic.History(ctx, quorate.HistoryFilter{Since: at})), nil)
 	}
 }

@@ -35,6 +35,7 @@ fn words(placeholder: &str) -> Vec<&str> {
         "pattern" => vec!["*", "*nothing"],
         "cursor" | "shard" => vec!["0"],
         "n" | "count" => vec!["1", "1000"],
+        "period" => vec!["1s"],
         _ => vec!["1"],
     }
 }

@@ -4,7 +4,7 @@
 //! commands. Its digest must equal that of the real replicas after each entry, so it stands for
 //! them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::command_batch::{Batch, Logged};
@@ -17,6 +17,8 @@ use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Push, Requester};
 use quorate_engine::state::table_id::TableId;
 use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::id::{ClientId, Index, LogPos, ShardId};
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::Work;
 use quorate_protocol::reply::Reply;
 
 use crate::history::message_of;
@@ -61,6 +63,9 @@ pub struct LogReplay {
     unanswered: BTreeMap<RequestId, LogPos>,
     /// The number of deliveries, by the `content_hash` of their body.
     deliveries: BTreeMap<u64, u32>,
+    /// The keys that have existed after a transaction with SETRANGE. Such a key can expire with the
+    /// next entry, before a check sees the state.
+    results: BTreeSet<Bytes>,
 }
 
 impl LogReplay {
@@ -68,7 +73,13 @@ impl LogReplay {
     pub fn new(shard: ShardId, meta: &Meta, bug: ActiveBug) -> Self {
         let mut state = State::new(shard, meta);
         state.set_bug(bug);
-        Self { state, bug, unanswered: BTreeMap::new(), deliveries: BTreeMap::new() }
+        Self {
+            state,
+            bug,
+            unanswered: BTreeMap::new(),
+            deliveries: BTreeMap::new(),
+            results: BTreeSet::new(),
+        }
     }
 
     #[must_use]
@@ -84,6 +95,23 @@ impl LogReplay {
     #[must_use]
     pub fn deliveries(&self, content: u64) -> u32 {
         self.deliveries.get(&content).copied().unwrap_or(0)
+    }
+
+    /// Returns true if a transaction has stored a key with this ending, by SETRANGE.
+    #[must_use]
+    pub fn has_stored(&self, ending: &[u8]) -> bool {
+        self.results.iter().any(|key| key.ends_with(ending))
+    }
+
+    fn note_results(&mut self, ctx: &Ctx, work: &Work) {
+        let Work::Op(Op::Multi(multi)) = work else { return };
+        for op in &multi.commands.0 {
+            if let Op::SetRange(range) = op
+                && self.state.keys.version_and_deadline(&range.key, ctx.time).0 > 0
+            {
+                self.results.insert(range.key.clone());
+            }
+        }
     }
 
     /// Applies an entry with commands, or the empty entry of a new leader.
@@ -127,6 +155,7 @@ impl LogReplay {
         if is_executed {
             self.unanswered.insert((*requester).into(), ctx.at);
             self.state.apply(ctx, requester, work.clone(), out);
+            self.note_results(ctx, work);
         } else if !matches!(lookup, Lookup::Answer(Reply::Error(_))) {
             self.state.apply_repeated(requester, work);
         }

@@ -332,6 +332,12 @@ impl Checks {
         self.replays.values().map(|replay| replay.deliveries(content)).sum()
     }
 
+    /// Returns `LogReplay::has_stored` over all shards.
+    #[must_use]
+    pub fn has_stored(&self, ending: &[u8]) -> bool {
+        self.replays.values().any(|replay| replay.has_stored(ending))
+    }
+
     /// Returns the number of committed entries of each shard.
     #[must_use]
     pub fn committed(&self) -> BTreeMap<ShardId, u64> {

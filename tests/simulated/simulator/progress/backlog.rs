@@ -1,9 +1,6 @@
 //! The jobs that the shards hold. They are read from the replayed logs, because a command of the
 //! check could end the stall that it looks for.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use quorate_engine::state::inventory::{Inventory, Item, ListedMessage, content_hash};
 
 use super::application::{Application, DISTANT_JOB, Ending, TOPIC_PREFIX};
@@ -15,21 +12,13 @@ use crate::world::World;
 #[derive(Default)]
 pub(super) struct Backlog {
     shards: Vec<Inventory>,
-    /// The names of all keys so far, because results may expire.
-    keys: BTreeSet<Bytes>,
 }
 
 impl Backlog {
     pub(super) fn update(&mut self, world: &World) {
         self.shards.resize_with(world.plan.shards.into(), Inventory::default);
         for (shard, state) in self.shards.iter_mut().zip(world.checks.states()) {
-            let present = state.inventory(shard);
-            for (item, _) in present.without(shard) {
-                if let Item::Key { key, .. } = item {
-                    self.keys.insert(key.clone());
-                }
-            }
-            *shard = present;
+            *shard = state.inventory(shard);
         }
     }
 
@@ -73,7 +62,7 @@ impl Backlog {
                     }
                     application.client.note(Sight::DeadJob);
                 } else if job.handled.borrow().contains(group)
-                    && (!job.has_result || self.keys.iter().any(|key| key.ends_with(result.as_bytes())))
+                    && (!job.has_result || checks.has_stored(result.as_bytes()))
                 {
                     application.client.note(Sight::DoneJob);
                 } else if !may_vanish {
