@@ -36,6 +36,8 @@ COPY --from=build /programs/ /usr/local/bin/
 COPY --from=build /src/LICENSE-* /usr/share/doc/quorate/
 # A new volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /data /var/lib/quorate
+# Otherwise a container without a named volume would lose its data when it is replaced.
+VOLUME /var/lib/quorate
 USER 65532:65532
 ENV QUORATE_DATA_DIR=/var/lib/quorate \
     QUORATE_LISTEN=0.0.0.0:7411 \

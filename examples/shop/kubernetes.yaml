@@ -6,7 +6,7 @@ kind: Deployment
 metadata:
   name: shop-worker
 spec:
-  replicas: 2
+  # An autoscaler or `kubectl scale` sets the number of workers. A field `replicas` would reset it at each deploy.
   selector:
     matchLabels: {app: shop-worker}
   template:

@@ -11,6 +11,12 @@ fn the_image_is_compiled_with_the_rust_version_of_the_gate() {
     assert!(DOCKERFILE.contains(&expected), "the Dockerfile lacks {expected}");
 }
 
+#[test]
+fn the_data_directory_is_a_volume() {
+    let directory = DOCKERFILE.split_once("QUORATE_DATA_DIR=").and_then(|(_, rest)| rest.split(' ').next());
+    assert!(DOCKERFILE.contains(&format!("\nVOLUME {}\n", directory.expect("a directory"))));
+}
+
 /// Docker merges equal builds, but podman-compose runs all of them at the same time.
 #[test]
 fn only_one_service_builds_the_image() {

@@ -8,7 +8,7 @@ imagePullSecrets: []
 # Required: the name of a Secret whose key `secret` holds the output of `quorate secret new`.
 existingSecret: ""
 
-# The number of nodes. Before you lower it, remove the last nodes with `quorate member remove`.
+# The number of nodes. Before you lower it, remove the last nodes with `quorate member remove`, and delete their claims.
 replicas: 3
 
 # The number of pods that create the cluster (all others join it), and of its shards. Neither can be changed later.

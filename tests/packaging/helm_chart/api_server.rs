@@ -158,6 +158,7 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
     plane.succeed("helm", "upgrade quorate CHART --reuse-values --set=replicas=5");
     plane.wait_for(NODE_IDS, "1 2 3 4 5");
     assert_eq!(plane.succeed("kubectl", TEMPLATE), template, "no pod restarts");
+    keeps_members_until_their_claims_are_deleted(&plane);
 
     // The longest name that Helm allows, and the optional parts of a pod.
     let options = "--set=antiAffinity=preferred,tlsSecret=own,storage.className=fast,nodeSelector.disk=ssd,\
@@ -171,6 +172,29 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
         "get pods --selector=job-name=now -ojsonpath={.items[*].spec.containers[0].name}",
         "backup",
     );
+}
+
+/// Begins with five nodes, and ends with three.
+fn keeps_members_until_their_claims_are_deleted(plane: &ControlPlane) {
+    const REPLICAS: &str = "get statefulset quorate -ojsonpath={.spec.replicas}";
+    let is_refused = |values: &str, node: u64| {
+        let output = plane.run("helm", &format!("upgrade quorate CHART {values}"));
+        assert!(
+            output.err.contains(&format!("would leave node {node} without a pod")),
+            "{values}: {output:?}"
+        );
+    };
+    is_refused(REQUIRED, 5);
+    assert_eq!(plane.succeed("kubectl", REPLICAS), "5");
+    plane.succeed("helm", "upgrade quorate CHART --reuse-values --set=replicas=0");
+    is_refused("--reuse-values --set=replicas=3", 5);
+    plane.succeed("kubectl", "delete pvc data-quorate-5 --wait=false");
+    is_refused("--reuse-values --set=replicas=3", 4);
+    plane.succeed("kubectl", "delete pvc data-quorate-4 --wait=false");
+    plane.succeed("helm", &format!("upgrade quorate CHART {REQUIRED}"));
+    assert_eq!(plane.succeed("kubectl", REPLICAS), "3");
+    let settings = plane.succeed("kubectl", r"get configmap quorate -ojsonpath={.data.node1\.toml}");
+    assert!(settings.starts_with("join"), "values that were reset must not found again: {settings}");
 }
 
 #[test]
@@ -191,4 +215,7 @@ fn kubernetes_accepts_the_manifest_of_the_shop_at_the_restricted_level() {
 
     let created = plane.succeed("kubectl", "apply --validate=strict --filename=shop.yaml");
     assert_eq!(created.matches(" created\n").count(), 3, "{created}");
+    plane.succeed("kubectl", "scale deployment shop-worker --replicas=20");
+    plane.succeed("kubectl", "apply --filename=shop.yaml");
+    assert_eq!(plane.succeed("kubectl", "get deployment shop-worker -ojsonpath={.spec.replicas}"), "20");
 }

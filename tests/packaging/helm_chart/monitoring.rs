@@ -68,9 +68,13 @@ fn the_query_for_autoscalers_has_a_result() {
     }
     let (mut pods, scratch) = (Pods::install("shards: 4"), quorate_harness::Scratch::new());
     let secrets = create_secret(&pods, &scratch.path().join("ca.pem"));
-    let monitor = "{enabled: true, topicsSecret: quorate-metrics, topicsMatch: '*s'}";
+    let monitor = "{enabled: true, topicsSecret: quorate-metrics, topicsMatch: '*o*'}";
     assert!(!pods.upgrade(&format!("{{shards: 4, podMonitor: {monitor}}}")));
-    for topic in ["images", "images", "reports", "others", "unmatched"] {
+    let [orders, reports] = ["{shop}orders", "{shop}reports"];
+    assert!(
+        [orders, reports].iter().all(|it| include_str!("../../../examples/shop/shop/tasks.py").contains(it))
+    );
+    for topic in [orders, orders, reports, "{shop}orders.dlq", "others", "unmatched"] {
         assert_eq!(pods.exec(1, &format!("PUB {topic} job")).code, Some(0));
     }
     let targets: Vec<_> = (1..=3).map(|pod| instance(&pods.cluster, pod)).collect();
@@ -87,7 +91,7 @@ fn the_query_for_autoscalers_has_a_result() {
         let line = guide.lines().find(|line| line.contains("sum(quorate_group_messages")).expect("the query");
         expect(line.trim().trim_start_matches("query: "), 3.0);
     }
-    expect("sum(quorate_topic_messages)", 4.0);
+    expect("sum(quorate_topic_messages)", 5.0);
 }
 
 #[test]

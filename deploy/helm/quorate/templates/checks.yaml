@@ -22,6 +22,19 @@
   {{- fail (printf "the cluster was founded with %s; keep these values, and change only replicas" $founding) -}}
 {{- end -}}
 
+{{- /* Only the claims show which nodes have existed, also after `kubectl scale`, a stop or a new installation. */ -}}
+{{- $claimPrefix := printf "data-%s-" (include "quorate.name" .) -}}
+{{- $last := $replicas -}}
+{{- range $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" | dig "items" list -}}
+  {{- if and (regexMatch (printf "^%s[0-9]+$" $claimPrefix) $claim.metadata.name) (not $claim.metadata.deletionTimestamp) -}}
+    {{- $last = trimPrefix $claimPrefix $claim.metadata.name | atoi | max $last -}}
+  {{- end -}}
+{{- end -}}
+{{- if and (gt $replicas 0) (gt $last $replicas) -}}
+  {{- fail (printf "replicas=%d would leave node %d without a pod, although it may be a member; add --reuse-values, or set replicas=%d. To scale down, follow \"Add and remove nodes\" in docs/operating/kubernetes.md"
+        $replicas $last $last) -}}
+{{- end -}}
+
 {{- $own := list "config" "node-id" "data-dir" "listen" "peer-listen" "admin-listen" "advertise" "peer-advertise"
       "initial-cluster" "initial-quorum" "join" "shards" "secret-file" "tls-names" "tls-cert" "tls-key" "zone" -}}
 {{- range $name := keys (default dict .Values.settings) -}}
