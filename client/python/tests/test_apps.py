@@ -106,6 +106,7 @@ class AppTest(TaskTest):
                 self.jobs.submit(1)
                 poll("the log", lambda: any("has ended: KeyboardInterrupt()" in line for line in logs.output))
                 self.assertFalse(app.health().alive)
+                self.assertEqual(app.why_not_alive(), app.health().reason)
 
     def test_sys_exit_in_a_step_is_its_failure(self) -> None:
         def handle(job):

@@ -27,6 +27,8 @@ use crate::worker::plain::plain_handler;
 use crate::worker::settings::HandlerOptions;
 use crate::worker::{Job, JobError};
 
+const NOT_RUNNING: &str = "the app is not running";
+
 /// Runs the handlers of many tasks and plain topics in one process, with one limit and one stop. It
 /// needs no connection until it runs. To share it with a health probe, put it into an [`Arc`].
 ///
@@ -239,13 +241,19 @@ impl App {
         }
     }
 
-    /// Says whether the app is alive and ready, for a liveness and a readiness probe. It waits up
-    /// to 0.8 s for the cluster.
+    /// Returns `None` if the app is alive, for a liveness probe. It never waits for the cluster.
+    #[must_use]
+    pub fn why_not_alive(&self) -> Option<String> {
+        self.status.lock().as_ref().map_or_else(|| Some(NOT_RUNNING.into()), |status| status.why_not_alive())
+    }
+
+    /// Says whether the app is alive and ready, for a readiness probe. It waits up to 0.8 s for the
+    /// cluster.
     pub async fn health(&self) -> Health {
         let status = self.status.lock().clone();
         match status {
             Some(status) => status.health().await,
-            None => Health::not_alive("the app is not running".into()),
+            None => Health::not_alive(NOT_RUNNING.into()),
         }
     }
 

@@ -115,7 +115,7 @@ impl Status {
         Health { alive: true, ready: reason.is_none(), reason }
     }
 
-    fn why_not_alive(&self) -> Option<String> {
+    pub(crate) fn why_not_alive(&self) -> Option<String> {
         if let Some(Err(error)) = self.stop.get() {
             return Some(format!("the app has failed: {error}"));
         }

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use quorate_client::tasks::{App, Health};
+use quorate_client::tasks::App;
 
 pub fn router(app: Arc<App>) -> Router {
     // HAProxy checks with OPTIONS by default.
@@ -17,19 +17,16 @@ pub fn router(app: Arc<App>) -> Router {
 }
 
 async fn liveness(State(app): State<Arc<App>>) -> (StatusCode, String) {
-    let health = app.health().await;
-    response(health.alive, health)
+    response(app.why_not_alive())
 }
 
 async fn readiness(State(app): State<Arc<App>>) -> (StatusCode, String) {
-    let health = app.health().await;
-    response(health.ready, health)
+    response(app.health().await.reason)
 }
 
-fn response(is_ok: bool, health: Health) -> (StatusCode, String) {
-    if is_ok {
-        (StatusCode::OK, "ok".into())
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, health.reason.unwrap_or_default())
+fn response(reason: Option<String>) -> (StatusCode, String) {
+    match reason {
+        None => (StatusCode::OK, "ok".into()),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }

@@ -64,6 +64,10 @@ class _AppBase:
         """The tasks that have a handler, for example to configure all their topics."""
         return tuple(it.task for it in self._runner.registry.handlers.values() if it.task)
 
+    def why_not_alive(self) -> str | None:
+        """Returns None if the app is alive. Unlike `health`, it never waits for the cluster."""
+        return self._runner.why_not_alive()
+
     def schedule(
         self,
         task: Task[Body, Any, Any] | Name,

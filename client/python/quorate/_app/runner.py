@@ -61,7 +61,7 @@ class Runner:
 
     async def health(self) -> Health:
         run = self._run
-        return await run.health() if run else Health(alive=False, ready=False, reason=self._why_not_alive())
+        return await run.health() if run else Health(alive=False, ready=False, reason=self.why_not_alive())
 
     @contextlib.contextmanager
     def _new_run(self, settings: RunSettings, *, obeys_early_stop: bool = False) -> Iterator[Run]:
@@ -72,7 +72,7 @@ class Runner:
             self._is_stop_requested = False
         with contextlib.ExitStack() as stack:
             if settings.health_address is not None:
-                probes = {"/livez": self._why_not_alive, "/readyz": self._readiness_probe(settings.client)}
+                probes = {"/livez": self.why_not_alive, "/readyz": self._readiness_probe(settings.client)}
                 stack.enter_context(serving_probes(settings.health_address, probes))
             self._run = Run(settings, lambda: self._is_stop_requested)
             try:
@@ -80,7 +80,7 @@ class Runner:
             finally:
                 self._run, self._is_stop_requested = None, False
 
-    def _why_not_alive(self) -> str | None:
+    def why_not_alive(self) -> str | None:
         run = self._run
         return run.why_not_alive() if run else "the app is not running"
 
@@ -91,7 +91,7 @@ class Runner:
         loop = asyncio.get_running_loop()
 
         def probe() -> str | None:
-            if reason := self._why_not_alive():
+            if reason := self.why_not_alive():
                 return reason
             try:
                 return asyncio.run_coroutine_threadsafe(self.health(), loop).result(READY_WITHIN + 0.1).reason

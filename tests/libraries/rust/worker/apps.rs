@@ -69,6 +69,7 @@ async fn bad_input_fails_before_any_request_and_names_its_task() {
         assert_like(&soon(app.run(&client)).await.unwrap_err().to_string(), pattern);
         assert_like(&soon(app.run_until_empty(&client)).await.unwrap_err().to_string(), pattern);
         assert!(!app.health().await.alive);
+        assert!(app.why_not_alive().is_some());
     }
     assert_eq!(client.topics("*").await.unwrap(), []);
 }
@@ -94,6 +95,7 @@ async fn a_dropped_run_returns_its_jobs_and_the_app_runs_again_with_another_clie
     let fetched = shop.client.task(&PARTS).submit(&1, Submit::default()).await?;
     assert_error(soon(app.run(&shop.client)).await, "already running");
     assert!(app.health().await.alive);
+    assert_eq!(app.why_not_alive(), None);
     run.abort();
     assert!(run.await.is_err());
     assert_eq!(app.health().await.reason.unwrap(), "the app is not running");
