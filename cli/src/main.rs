@@ -118,7 +118,7 @@ async fn run_command(
     hints: &Hints<'_>,
 ) -> Result<ExitCode, CliError> {
     match verb {
-        Verb::Status => status::status(cluster?, screen).await,
+        Verb::Status => status::status(cluster?, hints).await,
         Verb::Ready => cluster?.check_ready().await.map(|()| ExitCode::SUCCESS),
         Verb::CanStop => cluster?.check_can_stop().await.map(|()| ExitCode::SUCCESS),
         Verb::Members => status::members(cluster?, screen).await,

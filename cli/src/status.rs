@@ -10,6 +10,7 @@ use crate::connection::{Cluster, View};
 use crate::contacts::WRONG_ADDRESS_CURE;
 use crate::error::CliError;
 use crate::fields::field;
+use crate::hints::Hints;
 use crate::node_notes;
 use crate::node_report::reported_level;
 use crate::output::{self, Screen, heading};
@@ -108,6 +109,10 @@ fn print_node_notes(screen: &Screen, survey: &Survey) {
     for line in survey.replies.keys().filter_map(|node| node_notes::catch_up(*node, &survey.replies)) {
         screen.line(&line);
     }
+}
+
+fn is_fine(health: String) -> bool {
+    health.starts_with("ok") || health == "removed"
 }
 
 fn is_at_client_limit(why_unreachable: &str) -> bool {
@@ -224,7 +229,8 @@ fn shard_rows(shards: &BTreeMap<u64, Shard>) -> Vec<Vec<String>> {
 }
 
 /// Prints nodes and shards.
-pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
+pub(crate) async fn status(cluster: &mut Cluster, hints: &Hints<'_>) -> Result<ExitCode, CliError> {
+    let screen = hints.screen;
     let (mut view, contacts) = cluster.contacts().await?;
     let survey = Survey::take(contacts).await;
     let withheld_advice = spread::withhold_advice(&mut view, &survey);
@@ -281,6 +287,9 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     }
     print_node_notes(screen, &survey);
     note_failures(screen, &survey, cluster.uses_tls());
+    if shards.values().any(|shard| shard.health() != "ok") || !view.members.iter().map(health).all(is_fine) {
+        hints.suggest("to see causes and cures", "show problems", &[], &[]);
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use quorate_protocol::acl::User;
 pub use quorate_protocol::command::NodeCommand;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::health::ClosedClient;
+use quorate_protocol::health::{ClientHost, ClosedClient};
 use quorate_protocol::id::{Boot, ClientId, ClientSeq, Index, NodeId, ShardId};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
@@ -115,6 +115,15 @@ impl From<Op> for RequestKind {
     fn from(op: Op) -> Self {
         Self::Op(op.into())
     }
+}
+
+/// Why a node refuses new connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientRefusal {
+    /// A clause with the limit, and with the setting that raises it.
+    pub reason: String,
+    /// The hosts with the most connections, in that order.
+    pub busiest_hosts: Vec<ClientHost>,
 }
 
 /// How a client has ended its side of a connection.
@@ -298,6 +307,8 @@ pub enum Input {
     },
     /// The node closes a client for the memory that it holds, with or without `ClosedForMemory`.
     SlowClientClosed(Box<ClosedClient>),
+    /// The node refuses new connections. The caller repeats this input while that goes on.
+    ClientsRefused(Box<ClientRefusal>),
     /// Another node has connected to this one. The caller passes this input before the frames of
     /// the connection.
     Greeted {

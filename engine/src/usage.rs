@@ -14,9 +14,9 @@ use bytes::Bytes;
 
 /// Freed memory counts as fragmentation from one part in this many of the capacity on.
 const FRAGMENTED_PARTS: u64 = 12;
-/// A node gives advice when less than one part in this many of its capacity is free. Large writes
-/// are refused before the last byte is used.
-const NEARLY_FULL_PARTS: u64 = 64;
+/// A node is nearly full when it can grow by less than one part in this many. After a refusal, it
+/// frees its buffers, and can then grow by a tenth or so.
+const NEARLY_FULL_PARTS: u64 = 6;
 
 /// A kind of content. docs/operating/sizing.md describes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,9 @@ impl Kind {
     fn cure(self) -> Option<&'static str> {
         Some(match self {
             Self::Keys => "delete keys or give them deadlines",
-            Self::Jobs => "add workers, or remove jobs and dead letters from the largest topics",
+            Self::Jobs => {
+                "slow the producers of the largest topics, add workers, or remove jobs and dead letters"
+            }
             Self::Steps => "let jobs with steps end or remove some, and keep large values outside of steps",
             Self::Names => {
                 "lower QSET DEDUP for new jobs, and wait for the old names or free them with QFORGET"
@@ -197,6 +199,8 @@ pub struct MeasuredMemory {
     pub resident_bytes: u64,
     /// The sum of all allocations that are not freed.
     pub allocated_bytes: u64,
+    /// The smallest limit of the process, or 0 if it has none.
+    pub limit_bytes: u64,
     /// See `NodeMemory::capacity_bytes`.
     pub capacity_bytes: u64,
     /// Memory that was freed, and neither used again nor returned to the system.
@@ -209,6 +213,7 @@ impl MeasuredMemory {
     pub const UNKNOWN: Self = Self {
         resident_bytes: 0,
         allocated_bytes: 0,
+        limit_bytes: 0,
         capacity_bytes: 0,
         freed_bytes: 0,
         other_processes_bytes: 0,
@@ -272,12 +277,30 @@ impl NodeUsage {
         Self { usage: Usage { memory, disk }, measured }
     }
 
-    /// Names the largest part of the memory and says what to do, if little of it is free.
-    pub(crate) fn memory_advice(&self, free_bytes: u64) -> Option<String> {
-        let (memory, process) = (&self.usage.memory, self.measured.memory);
-        if free_bytes > process.capacity_bytes / NEARLY_FULL_PARTS || memory.total() == 0 {
-            return None;
-        }
+    pub(crate) fn memory_limit_bytes(&self) -> Option<u64> {
+        Some(self.measured.memory.limit_bytes).filter(|bytes| *bytes > 0)
+    }
+
+    /// `room_bytes` is the memory that new data can still get.
+    pub(crate) fn is_nearly_full(&self, room_bytes: u64) -> bool {
+        room_bytes < self.usage.memory.total() / NEARLY_FULL_PARTS
+    }
+
+    /// The rest of a sentence about this node, with its use of memory and its limit.
+    pub(crate) fn describe_memory(&self, free_bytes: u64) -> String {
+        let (used_mib, limit) =
+            (self.usage.memory.total().div_ceil(1 << 20), self.measured.memory.limit_bytes);
+        format!(
+            "uses {used_mib} of {} of memory, and has {} left for new data",
+            Size(limit),
+            Size(free_bytes)
+        )
+    }
+
+    /// Names the largest part of the memory, and says what to do if it is full.
+    pub(crate) fn memory_advice(&self) -> Option<String> {
+        let memory = Some(&self.usage.memory).filter(|memory| memory.total() > 0)?;
+        let process = self.measured.memory;
         let largest = memory.largest(Kind::IN_MEMORY.into_iter());
         let mut text = memory.describe(largest);
         let cure = match largest {
@@ -375,17 +398,17 @@ mod tests {
 
     #[test]
     fn advice_names_the_largest_part_and_each_further_cause() {
-        assert_eq!(node(|_| {}).memory_advice(10 * MIB), None);
-        assert_eq!(NodeUsage::default().memory_advice(0), None, "nothing is measured yet");
+        assert_eq!([10, 20].map(|mib| node(|_| {}).is_nearly_full(mib * MIB)), [true, false]);
+        assert_eq!(NodeUsage::default().memory_advice(), None, "nothing is measured yet");
         assert_eq!(
-            node(|_| {}).memory_advice(0).unwrap(),
+            node(|_| {}).memory_advice().unwrap(),
             "the largest part is `keys`, with 60 MiB of 96 MiB: delete keys or give them deadlines; or give the \
              node more memory"
         );
-        let fragmented = node(|measured| measured.memory.freed_bytes = 10 * MIB).memory_advice(0).unwrap();
+        let fragmented = node(|measured| measured.memory.freed_bytes = 10 * MIB).memory_advice().unwrap();
         assert!(fragmented.contains("`keys`") && fragmented.contains("restart this node"), "{fragmented}");
         let crowded = node(|measured| measured.memory.other_processes_bytes = 70 * MIB);
-        assert!(crowded.memory_advice(0).unwrap().contains("other processes take 70 MiB"));
+        assert!(crowded.memory_advice().unwrap().contains("other processes take 70 MiB"));
 
         assert!(
             node(|_| {}).disk_advice().unwrap().starts_with("the largest part is `keys`, with 60 MiB of 180")

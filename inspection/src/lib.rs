@@ -24,7 +24,7 @@ pub use dead_letters::{DeadLetterCounts, count_by_tenant};
 pub use entries::{entry_name, entry_time_ms};
 pub use events::{HistorySetting, JobEvents, events_of_job, turn_on_history};
 pub use job_output::{JobOutput, JobValue, result_in_event};
-pub use lists::{List, ListReader, Scope, Topics};
+pub use lists::{List, ListReader, Scope, Topics, readable_from};
 pub use printable::is_printable;
 pub use reader::Reader;
 pub use reasons::{ReasonCounts, first_line, has_reason, literal_part};

@@ -74,12 +74,8 @@ impl Scope {
         scope
     }
 
-    /// Moves a cursor past the shards without a leader. `None` if no shard is left.
-    fn readable_from(&self, mut cursor: ListCursor) -> Option<Bytes> {
-        while !self.has_leader.is_empty() && !*self.has_leader.get(usize::from(cursor.shard))? {
-            cursor = ListCursor { shard: cursor.shard.checked_add(1)?, ..ListCursor::default() };
-        }
-        Some(cursor.to_string().into())
+    fn readable_from(&self, cursor: ListCursor) -> Option<Bytes> {
+        readable_from(&self.has_leader, cursor)
     }
 
     pub(super) fn wants(&self, name: &[u8]) -> bool {
@@ -168,6 +164,15 @@ impl Scope {
         list.rows.retain(|row| self.wants(bytes_in(row, "name")));
         list
     }
+}
+
+/// Moves a cursor past the shards without a leader. `None` if no shard is left.
+#[must_use]
+pub fn readable_from(has_leader: &[bool], mut cursor: ListCursor) -> Option<Bytes> {
+    while !has_leader.is_empty() && !*has_leader.get(usize::from(cursor.shard))? {
+        cursor = ListCursor { shard: cursor.shard.checked_add(1)?, ..ListCursor::default() };
+    }
+    Some(cursor.to_string().into())
 }
 
 /// Each shard lists its longest topics first. So a shard has further topics with jobs only if more

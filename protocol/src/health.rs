@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 
+use crate::feature_level::FeatureLevel;
 use crate::id::{NodeId, ShardId};
+use crate::wire::Added;
 use crate::{wire_enum, wire_struct};
 
 wire_enum! {
@@ -106,10 +108,23 @@ wire_enum! {
         ClosedClients = 4,
         /// The recent writes of the node were all slow.
         SlowDisk = 5,
+        /// The node has as many clients as it accepts, and has refused others.
+        RefusedClients = 6,
+        /// The node has little memory left for new data.
+        LowMemory = 7,
     }
 }
 
 impl WarningCause {
+    /// The lowest level at which all nodes can decode this cause.
+    #[must_use]
+    pub fn level(self) -> FeatureLevel {
+        match self {
+            Self::RefusedClients | Self::LowMemory => FeatureLevel(9),
+            _ => FeatureLevel(1),
+        }
+    }
+
     /// The name in MEMBERS.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -119,6 +134,8 @@ impl WarningCause {
             Self::RefusedWrites => "refused_writes",
             Self::ClosedClients => "closed_clients",
             Self::SlowDisk => "slow_disk",
+            Self::RefusedClients => "refused_clients",
+            Self::LowMemory => "low_memory",
         }
     }
 }
@@ -135,6 +152,19 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// A machine that has connections to a node.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ClientHost {
+        /// Its IP address.
+        pub address: String,
+        /// The beginning of the name of its newest connection that has one, or nothing.
+        pub name: Bytes,
+        /// The number of its connections.
+        pub connections: u64,
+    }
+}
+
+wire_struct! {
     /// What a node repeats to all others while it has warnings.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct WarningReport {
@@ -142,6 +172,8 @@ wire_struct! {
         pub warnings: Vec<(WarningCause, String)>,
         /// The last ones, the newest first.
         pub closed_clients: Vec<ClosedClient>,
+        /// With `WarningCause::RefusedClients`: the hosts that had the most connections.
+        pub busiest_hosts: Added<Vec<ClientHost>>,
     }
 }
 
@@ -150,6 +182,8 @@ impl WarningReport {
     #[must_use]
     pub fn weight(&self) -> usize {
         let texts = self.warnings.iter().map(|(_, text)| text.len());
-        texts.chain(self.closed_clients.iter().map(|client| client.address.len() + client.name.len())).sum()
+        let clients = self.closed_clients.iter().map(|client| client.address.len() + client.name.len());
+        let hosts = self.busiest_hosts.iter().flatten().map(|host| host.address.len() + host.name.len());
+        texts.chain(clients).chain(hosts).sum()
     }
 }

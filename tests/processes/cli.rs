@@ -11,6 +11,8 @@ mod input;
 mod jobs;
 mod link;
 mod lock_descendants;
+mod lost_shard;
+mod node_limits;
 mod problems;
 mod readiness;
 mod show;

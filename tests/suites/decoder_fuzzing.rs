@@ -23,7 +23,7 @@ use quorate_protocol::cache::{
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::health::{
-    ClosedClient, HealthReport, Impairment, ReplicaHealth, WarningCause, WarningReport,
+    ClientHost, ClosedClient, HealthReport, Impairment, ReplicaHealth, WarningCause, WarningReport,
 };
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, Replica, SessionId, ShardId,
@@ -384,7 +384,9 @@ fn raft_frame() -> RaftFrame {
 fn warning_report() -> LinkFrame {
     let client = ClosedClient { address: "10.0.0.1:5000".into(), name: "shop".into() };
     let warnings = vec![(WarningCause::ClosedClients, "has closed 1 slow client".into())];
-    LinkFrame::Warnings(WarningReport { warnings, closed_clients: vec![client] })
+    let host = ClientHost { address: "10.0.0.1".into(), name: "shop".into(), connections: 9000 };
+    let busiest_hosts = quorate_protocol::wire::Added(Some(vec![host]));
+    LinkFrame::Warnings(WarningReport { warnings, closed_clients: vec![client], busiest_hosts })
 }
 
 fn health_report() -> HealthReport {

@@ -32,7 +32,7 @@ pub(super) async fn show(client: &Client, screen: &Screen, selection: &Selection
     locks.retain(|lock| number_in(lock, "holding") != Some(0) || number_in(lock, "waiting") != Some(0));
     locks.sort_by_key(|lock| Reverse(number_in(lock, "waiting")));
     if !locks.is_empty() {
-        let workers = super::workers::read(client, b"*").await;
+        let workers = super::workers::read(client, b"*", selection).await;
         locks.iter_mut().for_each(|lock| workers.add_lock_users(lock));
     }
     if screen.is_json() {
@@ -73,7 +73,7 @@ async fn choose(client: &Client, selection: &Selection) -> Result<(Vec<Vec<u8>>,
     }
     let mut names: Vec<_> = waiters.into_iter().collect();
     names.sort_by_key(|&(_, waiters)| Reverse(waiters));
-    let has_more = names.len() > count || selection.is_partial || holders.len() >= LISTED_HOLDERS;
+    let has_more = names.len() > count || selection.is_partial() || holders.len() >= LISTED_HOLDERS;
     Ok((names.into_iter().take(count).map(|(name, _)| name).collect(), has_more))
 }
 

@@ -4,6 +4,7 @@
 //! except the rule of a schedule. Problems name the reasons of failures if the user may read them.
 
 mod locks;
+mod node_state;
 mod problems;
 mod queues;
 mod requests;
@@ -37,12 +38,14 @@ pub(crate) async fn run(
         ShowVerb::Queues(args) | ShowVerb::Workers(args) | ShowVerb::Locks(args) => args,
     };
     let client = cluster.client().await?;
-    let show = async |patterns, is_partial| {
-        let selection = Selection { patterns, count: args.count.into(), is_partial };
+    let has_leader = node_state::leaders(cluster).await?;
+    let show = async |patterns, lacks_patterns| {
+        let has_leader = has_leader.clone();
+        let selection = Selection { patterns, count: args.count.into(), lacks_patterns, has_leader };
         match verb {
             ShowVerb::Queues(_) => queues::show(&client, screen, hints, &selection).await,
             ShowVerb::Workers(_) => {
-                workers::show(&client, hints, args.pattern.as_deref().unwrap_or(b"*"), selection.count).await
+                workers::show(&client, hints, args.pattern.as_deref().unwrap_or(b"*"), &selection).await
             }
             _ => locks::show(&client, screen, &selection).await,
         }
@@ -54,7 +57,12 @@ pub(crate) async fn run(
         }
         result => result?,
     };
-    if has_more && !screen.is_json() {
+    let lost = (0..).zip(&has_leader).filter(|(_, has_leader)| !**has_leader);
+    let lost = Vec::from_iter(lost.map(|(shard, _): (usize, _)| format!("shard {shard}")));
+    if !lost.is_empty() {
+        screen.note(&format!("the list lacks the shards without a leader: {}", lost.join(", ")));
+        hints.suggest("to see why", "show problems", &[], &[]);
+    } else if has_more && !screen.is_json() {
         screen.note("the list is not complete; give a pattern, or a higher --count");
     }
     Ok(ExitCode::SUCCESS)

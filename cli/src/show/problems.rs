@@ -4,13 +4,14 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Code, Error};
+use quorate_client::{Client, Error};
 use quorate_inspection::problems::{
     ClusterState, Facts, Findings, Kind, LATE_MS, LateSchedule, Place, Problem, Text,
 };
 use quorate_inspection::{Scope, Topics, Workers};
 use serde_json::{Value, json};
 
+use super::node_state;
 use super::schedules::Finder;
 use crate::cells;
 use crate::connection::Cluster;
@@ -28,7 +29,7 @@ pub(super) async fn show(
     hints: &Hints<'_>,
     pattern: &[u8],
 ) -> Result<ExitCode, CliError> {
-    let state = ask_node(cluster).await?;
+    let state = node_state::read(cluster).await?;
     let leaders = state.leaders();
     // A client needs the first shard for its session.
     let findings = if leaders.first() == Some(&false) {
@@ -37,7 +38,7 @@ pub(super) async fn show(
         match cluster.client().await {
             Ok(client) => check(&client, &state, pattern, leaders).await,
             // The node had not yet noticed that the shard has lost its majority.
-            Err(Error::Unreachable(_) | Error::Timeout) => ask_node(cluster).await?.check_alone(),
+            Err(Error::Unreachable(_) | Error::Timeout) => node_state::read(cluster).await?.check_alone(),
             Err(error) => return Err(error.into()),
         }
     };
@@ -68,28 +69,6 @@ pub(super) async fn show(
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// A refusal is a reply here, because a user without these commands can still check topics.
-async fn ask_node(cluster: &mut Cluster) -> Result<ClusterState, Error> {
-    let mut ask = async |words: &[&'static str]| match cluster
-        .ask_node(words.iter().map(|it| (*it).into()).collect())
-        .await
-    {
-        Err(Error::Refused(failure)) if failure.code != Code::NoAuth => Ok(Reply::Error(failure.into())),
-        result => result,
-    };
-    let (status, members, shards) =
-        (ask(&["STATUS"]).await?, ask(&["MEMBERS"]).await?, ask(&["SHARDS"]).await?);
-    let ready = ask(&["READY"]).await?;
-    let not_ready = ready.failure().filter(|it| it.code == Code::Loading).map(|it| it.text.to_string());
-    let mut state = ClusterState::new(status, members, shards, not_ready);
-    if state.has_closed_clients()
-        && let status @ Reply::Map(_) = ask(&["STATUS", "CLIENTS"]).await?
-    {
-        state.status = status;
-    }
-    Ok(state)
 }
 
 async fn check(client: &Client, cluster: &ClusterState, pattern: &[u8], leaders: Vec<bool>) -> Findings {
@@ -164,7 +143,12 @@ fn suggest(hints: &Hints<'_>, problem: &Problem) {
         Kind::RefusedWrites | Kind::ClosedClients | Kind::Capacity => {
             hints.suggest("to see what uses the room", "show usage", &[], &[]);
         }
-        Kind::NoLeader | Kind::DamagedReplica | Kind::WaitingReplica | Kind::ImpairedNode | Kind::CatchUp => {
+        Kind::RefusedClients
+        | Kind::NoLeader
+        | Kind::DamagedReplica
+        | Kind::WaitingReplica
+        | Kind::ImpairedNode
+        | Kind::CatchUp => {
             hints.suggest("to see all nodes", "status", &[], &[]);
         }
     }

@@ -61,7 +61,7 @@ pub(super) async fn show(
         }
         topics => topics?,
     };
-    let has_more = topics.len() > count || selection.is_partial;
+    let has_more = topics.len() > count || selection.is_partial();
     topics.truncate(count);
     let mut schedules = Finder::new(client);
     // A backlog must stay visible, whatever its name is.

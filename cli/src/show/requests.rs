@@ -5,6 +5,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error};
+use quorate_inspection::readable_from;
+use quorate_protocol::op::ListCursor;
 
 use crate::fields::items;
 
@@ -17,7 +19,15 @@ pub(super) struct Selection {
     pub(super) patterns: Vec<Option<Bytes>>,
     pub(super) count: usize,
     /// True if the user has further patterns, which are unknown.
-    pub(super) is_partial: bool,
+    pub(super) lacks_patterns: bool,
+    /// For each shard, whether it has a leader. Empty if that is unknown.
+    pub(super) has_leader: Vec<bool>,
+}
+
+impl Selection {
+    pub(super) fn is_partial(&self) -> bool {
+        self.lacks_patterns || self.has_leader.contains(&false)
+    }
 }
 
 fn words(command: &'static str, pattern: Option<&Bytes>, count: usize) -> Vec<Bytes> {
@@ -29,7 +39,8 @@ fn words(command: &'static str, pattern: Option<&Bytes>, count: usize) -> Vec<By
 }
 
 /// Sends a command that takes MATCH and COUNT, and returns its rows. If the list is too long for
-/// one request, reads it page by page: `add` adds a page to the rows, and says whether to continue.
+/// one request, or a shard is lost, reads it page by page: `add` adds a page to the rows, and says
+/// whether to continue.
 pub(super) async fn list(
     client: &Client,
     command: &'static str,
@@ -37,16 +48,19 @@ pub(super) async fn list(
     count: usize,
     add: impl Fn(&mut Vec<Reply>, Vec<Reply>) -> ControlFlow<()>,
 ) -> Result<Vec<Reply>, Error> {
+    let by_pages = async || {
+        let mut rows = Vec::new();
+        pages(client, command, selection, |page| add(&mut rows, page)).await.map(|()| rows)
+    };
+    if selection.has_leader.contains(&false) {
+        return by_pages().await;
+    }
     let mut all = Vec::new();
     for pattern in &selection.patterns {
         match client.call(words(command, pattern.as_ref(), count)).await {
             Ok(Reply::Array(rows)) => all.extend(rows),
             Ok(other) => return Err(Error::Unexpected(Box::new(other))),
-            Err(error) if matches!(error.code(), Some(Code::Err | Code::TooBig)) => {
-                let mut rows = Vec::new();
-                pages(client, command, selection, |page| add(&mut rows, page)).await?;
-                return Ok(rows);
-            }
+            Err(error) if matches!(error.code(), Some(Code::Err | Code::TooBig)) => return by_pages().await,
             Err(error) => return Err(error),
         }
     }
@@ -60,21 +74,20 @@ pub(super) async fn pages(
     selection: &Selection,
     mut take: impl FnMut(Vec<Reply>) -> ControlFlow<()>,
 ) -> Result<(), Error> {
-    let (mut patterns, mut cursor) = (&selection.patterns[..], Bytes::from("0"));
-    while let [pattern, rest @ ..] = patterns {
-        let request =
-            [words(command, pattern.as_ref(), PAGE_ROWS), vec!["CURSOR".into(), cursor.clone()]].concat();
-        let page = client.call(request).await?;
-        let [Reply::Bulk(next), Reply::Array(rows)] = items(Some(&page)) else {
-            return Err(Error::Unexpected(Box::new(page)));
-        };
-        if take(rows.clone()).is_break() {
-            break;
+    for pattern in &selection.patterns {
+        let mut place = Some(ListCursor::default());
+        while let Some(cursor) = place.and_then(|place| readable_from(&selection.has_leader, place)) {
+            let request =
+                [words(command, pattern.as_ref(), PAGE_ROWS), vec!["CURSOR".into(), cursor]].concat();
+            let page = client.call(request).await?;
+            let [Reply::Bulk(next), Reply::Array(rows)] = items(Some(&page)) else {
+                return Err(Error::Unexpected(Box::new(page)));
+            };
+            if take(rows.clone()).is_break() {
+                return Ok(());
+            }
+            place = ListCursor::parse(next).filter(|_| next != "0");
         }
-        if next == "0" {
-            patterns = rest;
-        }
-        cursor = next.clone();
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use quorate_client::{Client, Error};
 use quorate_inspection::{LeasedJob, Scope, Worker, Workers};
 use serde_json::{Value, json};
 
+use super::requests::Selection;
 use crate::cells;
 use crate::hints::Hints;
 use crate::output::{heading, json};
@@ -15,9 +16,9 @@ use crate::timed_reader::{LISTS_TIME_MAX, TimedReader};
 const NAMED_MAX: usize = 3;
 
 /// Reads the workers of the topics that match, and that the user may read.
-pub(super) async fn read(client: &Client, pattern: &[u8]) -> Workers {
-    let reader = TimedReader::new(client, LISTS_TIME_MAX);
-    Workers::read(&reader, &Scope::find(&reader, pattern, Vec::new()).await).await
+pub(super) async fn read(client: &Client, pattern: &[u8], selection: &Selection) -> Workers {
+    let reader = TimedReader::new(client, LISTS_TIME_MAX).with_leaders(&selection.has_leader);
+    Workers::read(&reader, &Scope::find(&reader, pattern, selection.has_leader.clone()).await).await
 }
 
 /// Returns true if there are further workers.
@@ -25,14 +26,14 @@ pub(super) async fn show(
     client: &Client,
     hints: &Hints<'_>,
     pattern: &[u8],
-    count: usize,
+    selection: &Selection,
 ) -> Result<bool, Error> {
-    let Workers { mut all, has_more, failure } = read(client, pattern).await;
+    let Workers { mut all, has_more, failure } = read(client, pattern, selection).await;
     if let Some(failure) = failure {
         return Err(Error::Refused(failure));
     }
-    let has_more = has_more || all.len() > count;
-    all.truncate(count);
+    let has_more = has_more || all.len() > selection.count || selection.is_partial();
+    all.truncate(selection.count);
     if hints.screen.is_json() {
         hints.screen.value(&json!({ "workers": Vec::from_iter(all.iter().map(describe)), "more": has_more }));
         return Ok(has_more);

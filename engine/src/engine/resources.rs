@@ -123,6 +123,11 @@ impl Resources {
         self.memory.free_bytes
     }
 
+    /// The memory that is free, or that eviction can free.
+    pub(super) fn memory_room_bytes(&self) -> u64 {
+        self.memory.free_bytes.saturating_add(self.outlook.report().evictable_bytes)
+    }
+
     pub(super) fn set_memory(&mut self, now: u64, memory: NodeMemory, bug: ActiveBug) {
         self.memory = memory;
         self.outlook.note_measurement(now, memory);

@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::health::{ClosedClient, ReplicaHealth};
+use quorate_protocol::health::{ClientHost, ClosedClient, ReplicaHealth};
 use quorate_protocol::id::{Index, NodeId, ShardId, Term};
 use quorate_protocol::members::Member;
 use quorate_protocol::placement::Zone;
@@ -79,6 +79,7 @@ pub(super) struct NodeStatus<'a> {
     pub(super) stop_risk: Option<StopRisk>,
     pub(super) lost: Vec<ShardId>,
     pub(super) is_disk_full: bool,
+    pub(super) lacks_memory: bool,
     pub(super) free_memory_bytes: u64,
     /// Each is `None` until the server has measured it, or if there is no limit.
     pub(super) memory_capacity_bytes: Option<u64>,
@@ -86,7 +87,7 @@ pub(super) struct NodeStatus<'a> {
     pub(super) capacity_warnings: &'a CapacityWarnings,
     pub(super) usage: &'a NodeUsage,
     pub(super) lists_topics: bool,
-    pub(super) closed_clients: Option<&'a NodeWarnings>,
+    pub(super) clients: Option<&'a NodeWarnings>,
 }
 
 pub(super) fn status(
@@ -124,6 +125,7 @@ pub(super) fn status(
         ])
     };
     let disk_advice = if node.is_disk_full { node.usage.disk_advice() } else { None };
+    let memory_advice = if node.lacks_memory { node.usage.memory_advice() } else { None };
     let memory_free_bytes = node.memory_capacity_bytes.map(|_| node.free_memory_bytes);
     let mut reply = map([
         ("node", Reply::int(meta.node.0)),
@@ -152,17 +154,19 @@ pub(super) fn status(
         ),
         ("memory_usage", parts(&node.usage.usage.memory, &Kind::IN_MEMORY)),
         ("disk_usage", parts(&node.usage.usage.disk, &Kind::ON_DISK)),
-        ("memory_advice", node.usage.memory_advice(node.free_memory_bytes).map_or(Reply::Nil, Reply::text)),
+        ("memory_advice", memory_advice.map_or(Reply::Nil, Reply::text)),
         ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
         ("capacity_warnings", Reply::Array(node.capacity_warnings.texts().map(Reply::text).collect())),
         ("spread_advice", members.spread_advice().map_or(Reply::Nil, Reply::text)),
+        ("memory_limit_bytes", node.usage.memory_limit_bytes().map_or(Reply::Nil, Reply::int)),
         ("memory_capacity_bytes", node.memory_capacity_bytes.map_or(Reply::Nil, Reply::int)),
         ("memory_free_bytes", memory_free_bytes.map_or(Reply::Nil, Reply::int)),
         ("disk_spare_bytes", node.disk_spare_bytes.map_or(Reply::Nil, Reply::int)),
     ]);
     if let Reply::Map(fields) = &mut reply {
         fields.extend(node.lists_topics.then(|| (Reply::text("topics"), largest_topics(shards))));
-        fields.extend(node.closed_clients.map(|all| (Reply::text("closed_clients"), closed_clients(all))));
+        fields.extend(node.clients.map(|all| (Reply::text("closed_clients"), closed_clients(all))));
+        fields.extend(node.clients.map(|all| (Reply::text("busiest_hosts"), busiest_hosts(all))));
     }
     reply
 }
@@ -173,6 +177,18 @@ fn closed_clients(warnings: &NodeWarnings) -> Reply {
         map([("node", Reply::int(node.0)), ("address", address), ("name", name)])
     };
     Reply::Array(warnings.closed_clients().map(describe).collect())
+}
+
+fn busiest_hosts(warnings: &NodeWarnings) -> Reply {
+    let describe = |(node, host): (NodeId, &ClientHost)| {
+        map([
+            ("node", Reply::int(node.0)),
+            ("address", Reply::text(host.address.as_str())),
+            ("name", Reply::Bulk(host.name.clone())),
+            ("connections", Reply::int(host.connections)),
+        ])
+    };
+    Reply::Array(warnings.busiest_hosts().map(describe).collect())
 }
 
 fn catch_up(progress: CatchUp) -> Reply {

@@ -132,8 +132,11 @@ impl Engine {
         let has_slow_disk = self.health.disk_speed.is_slow();
         let slow_disk =
             has_slow_disk.then(|| (WarningCause::SlowDisk, Impairment::SlowDisk.predicate().into()));
-        let warnings = self.capacity_warnings.shared().chain(refusals).chain(slow_disk).collect();
-        self.node_warnings.update(now, self.meta.node, warnings, self.router.linked_nodes(), fx);
+        let describe_memory = || self.usage.describe_memory(self.resources.free_memory_bytes());
+        let low_memory = self.lacks_memory().then(|| (WarningCause::LowMemory, describe_memory()));
+        let warnings = self.capacity_warnings.shared().chain(refusals).chain(slow_disk).chain(low_memory);
+        self.node_warnings.update(now, self.meta.node, warnings.collect());
+        self.node_warnings.send(self.meta.node, self.levels.known(), self.router.linked_nodes(), fx);
     }
 
     fn check_health(&mut self, now: u64, fx: &mut Effects) {

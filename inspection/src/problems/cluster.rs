@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_protocol::health::WarningCause;
 use quorate_protocol::reply::Reply;
 
-use super::problem::{Findings, Kind, Problem};
-use super::text::{Place, Text};
+use super::problem::{Kind, Problem};
+use super::text::Text;
 use crate::reader::{bytes_in, field, number_in, rows_of};
 
 /// The list has at most this many similar problems, such as one for each shard.
@@ -23,6 +23,8 @@ pub struct ClusterState {
     pub shards: Reply,
     /// Why the node is not ready.
     pub not_ready: Option<String>,
+    /// The topics from STATUS TOPICS. Empty if the user may not send that.
+    pub largest_topics: Vec<Reply>,
 }
 
 impl ClusterState {
@@ -32,7 +34,7 @@ impl ClusterState {
         if let Reply::Array(rows) = &mut shards {
             rows.iter_mut().for_each(|shard| forget_lost_leader(shard, &members));
         }
-        Self { status, members, shards, not_ready }
+        Self { status, members, shards, not_ready, largest_topics: Vec::new() }
     }
 
     /// For each shard, whether it has a leader. Empty if that is unknown.
@@ -41,29 +43,18 @@ impl ClusterState {
         rows_of(&self.shards).iter().map(|shard| number_in(shard, "leader").is_some()).collect()
     }
 
-    /// Returns true if STATUS CLIENTS has something to add.
-    #[must_use]
-    pub fn has_closed_clients(&self) -> bool {
-        !self.warnings(WarningCause::ClosedClients).is_empty()
-    }
-
-    /// Finds only the problems of nodes and shards, for a reader that cannot read more.
-    #[must_use]
-    pub fn check_alone(&self) -> Findings {
-        let mut problems = self.problems();
-        problems.sort_by_key(|problem| problem.kind);
-        Findings { problems, limits: vec!["No topics, workers or locks could be checked.".into()] }
-    }
-
     pub(super) fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.no_leader());
         let not_ready = self.not_ready.as_ref().filter(|_| problems.is_empty());
         let not_ready = not_ready.map(|why| Problem::new(Kind::CatchUp, Text::sentence(why, "nodes"), WAIT));
-        problems.extend(self.damage().into_iter().chain(self.refusals()).chain(self.impaired_nodes()));
-        for cause in [WarningCause::WaitingReplica, WarningCause::ClosedClients, WarningCause::Capacity] {
-            problems.extend(self.shared_warnings(cause));
-        }
-        problems.extend(self.shortages());
+        problems.extend(self.damage().into_iter().chain(self.impaired_nodes()));
+        problems.extend(self.shared_warnings(
+            WarningCause::WaitingReplica,
+            Kind::WaitingReplica,
+            UNPROTECTED,
+        ));
+        // The text of the node says what to do.
+        problems.extend(self.shared_warnings(WarningCause::Capacity, Kind::Capacity, ""));
         if !self.has_waiting_replica(self.own_node()) {
             problems.extend(self.catch_ups().into_iter().chain(not_ready));
         }
@@ -75,16 +66,16 @@ impl ClusterState {
         self.warnings(WarningCause::WaitingReplica).values().any(|nodes| nodes.contains(&node))
     }
 
-    fn own_node(&self) -> u64 {
+    pub(super) fn own_node(&self) -> u64 {
         number_in(&self.status, "node").unwrap_or(0)
     }
 
-    fn own_shards(&self) -> &[Reply] {
+    pub(super) fn own_shards(&self) -> &[Reply] {
         rows_of(field(&self.status, "shards"))
     }
 
     /// The nodes with a warning of this cause, by its text.
-    fn warnings(&self, cause: WarningCause) -> BTreeMap<String, Vec<u64>> {
+    pub(super) fn warnings(&self, cause: WarningCause) -> BTreeMap<String, Vec<u64>> {
         let mut nodes = BTreeMap::<_, Vec<_>>::new();
         for member in rows_of(&self.members) {
             let warnings = rows_of(field(member, "warnings")).iter();
@@ -134,24 +125,6 @@ impl ClusterState {
         problems
     }
 
-    fn refusals(&self) -> Vec<Problem> {
-        let mut reasons = self.warnings(WarningCause::RefusedWrites);
-        for shard in self.own_shards() {
-            if let Some(why) = text_in(shard, "writes").strip_prefix("no: ") {
-                reasons.entry(why.to_owned()).or_default();
-            }
-        }
-        let problem = |why: &String| {
-            let text = Text::sentence(&format!("new data is refused: {why}"), "usage");
-            Problem::new(
-                Kind::RefusedWrites,
-                text,
-                "Look at what uses the room, and delete data or add room.",
-            )
-        };
-        at_most(reasons.keys().map(problem).collect(), "cause")
-    }
-
     fn impaired_nodes(&self) -> Vec<Problem> {
         let slow = Vec::from_iter(self.warnings(WarningCause::SlowDisk).into_values().flatten());
         let problem = |member: &Reply| {
@@ -177,64 +150,16 @@ impl ClusterState {
     }
 
     /// The table `usage` shows only the node that serves the page.
-    fn table_of(&self, nodes: &[u64]) -> &'static str {
+    pub(super) fn table_of(&self, nodes: &[u64]) -> &'static str {
         if nodes.contains(&self.own_node()) { "usage" } else { "nodes" }
     }
 
-    fn shared_warnings(&self, cause: WarningCause) -> Vec<Problem> {
+    fn shared_warnings(&self, cause: WarningCause, kind: Kind, advice: &str) -> Vec<Problem> {
         let problem = |(text, nodes): (String, Vec<u64>)| {
             let clause = format!("on {}, {}", numbered("node", &nodes), text.replace(" on this node", ""));
-            let on_nodes = || Text::sentence(&clause, self.table_of(&nodes));
-            match cause {
-                WarningCause::ClosedClients => self.closed_clients(&nodes, &text),
-                WarningCause::WaitingReplica => Problem::new(
-                    Kind::WaitingReplica,
-                    on_nodes(),
-                    "Until then, this replica does not protect the shard.",
-                ),
-                // The text of the node says what to do.
-                _ => Problem::new(Kind::Capacity, on_nodes(), ""),
-            }
+            Problem::new(kind, Text::sentence(&clause, self.table_of(&nodes)), advice)
         };
         at_most(self.warnings(cause).into_iter().map(problem).collect(), "capacity warning")
-    }
-
-    fn closed_clients(&self, nodes: &[u64], predicate: &str) -> Problem {
-        let clients = rows_of(field(&self.status, "closed_clients")).iter();
-        let clients = Vec::from_iter(
-            clients.filter(|it| number_in(it, "node").is_some_and(|node| nodes.contains(&node))),
-        );
-        let subject = if nodes.len() > 1 { "each of " } else { "" };
-        let mut text = Text::sentence(
-            &format!("{subject}{} {predicate}", numbered("node", nodes)),
-            self.table_of(nodes),
-        );
-        if !clients.is_empty() {
-            let add = |text: Text, client: &&Reply| match bytes_in(client, "name") {
-                [] => text.words(text_in(client, "address")),
-                name => text.name(name, None).words(format!(" at {}", text_in(client, "address"))),
-            };
-            text = text
-                .words(" Among them: ")
-                .list(&clients, "client", add, |_| Place::Table("nodes", None))
-                .words(".");
-        }
-        let advice = "They had stopped reading or sending; the node's log names each. Let them keep up, or add memory.";
-        Problem::new(Kind::ClosedClients, text, advice)
-    }
-
-    fn shortages(&self) -> Vec<Problem> {
-        let is_refusing = self.own_shards().iter().any(|shard| bytes_in(shard, "writes").starts_with(b"no"));
-        let mut predicates = Vec::new();
-        if bytes_in(&self.status, "memory") == b"full" && !is_refusing {
-            predicates.push("is out of memory; delete data, or add memory".to_owned());
-        }
-        for (resource, name) in [("memory", "memory_advice"), ("disk space", "disk_advice")] {
-            let advice = Some(text_in(&self.status, name)).filter(|advice| !advice.is_empty());
-            predicates.extend(advice.map(|advice| format!("is low on {resource}; {advice}")));
-        }
-        let text = |predicate| Text::sentence(&format!("node {} {predicate}", self.own_node()), "usage");
-        predicates.into_iter().map(|predicate| Problem::new(Kind::Capacity, text(predicate), "")).collect()
     }
 
     fn catch_ups(&self) -> Vec<Problem> {
@@ -274,10 +199,11 @@ fn forget_lost_leader(shard: &mut Reply, members: &Reply) {
     }
 }
 
+const UNPROTECTED: &str = "Until then, this replica does not protect the shard.";
 const WAIT: &str = "Wait before you stop another node.";
 
 /// Cuts a list of similar problems. The last one counts the others.
-fn at_most(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
+pub(super) fn at_most(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
     let others = problems.len().saturating_sub(SIMILAR_MAX) as u64;
     problems.truncate(SIMILAR_MAX);
     if let Some(last) = problems.last_mut().filter(|_| others > 0) {
@@ -287,7 +213,7 @@ fn at_most(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
     problems
 }
 
-fn numbered(noun: &str, numbers: &[u64]) -> String {
+pub(super) fn numbered(noun: &str, numbers: &[u64]) -> String {
     let list = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
     format!("{noun}{} {list}", if numbers.len() == 1 { "" } else { "s" })
 }
@@ -300,7 +226,7 @@ fn text(reply: &Reply) -> String {
     if let Reply::Bulk(text) = reply { String::from_utf8_lossy(text).into_owned() } else { String::new() }
 }
 
-fn text_in(map: &Reply, name: &str) -> String {
+pub(super) fn text_in(map: &Reply, name: &str) -> String {
     text(field(map, name))
 }
 

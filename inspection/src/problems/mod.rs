@@ -12,6 +12,7 @@ mod crashes;
 mod facts;
 mod failures;
 mod locks;
+mod node_limits;
 mod problem;
 mod recent;
 mod text;
@@ -24,10 +25,20 @@ pub use facts::{Facts, LateSchedule};
 pub use problem::{Findings, Kind, Problem};
 pub use text::{LATE_MS, Part, Place, Text};
 
+impl ClusterState {
+    /// Finds only the problems of nodes and shards, for a reader that cannot read more.
+    #[must_use]
+    pub fn check_alone(&self) -> Findings {
+        let mut problems = [self.problems(), node_limits::check(self)].concat();
+        problems.sort_by_key(|problem| problem.kind);
+        Findings { problems, limits: vec!["No topics, workers or locks could be checked.".into()] }
+    }
+}
+
 impl Facts<'_> {
     /// Finds the problems. Only for their details does it read more.
     pub async fn check(&self, reader: &impl Reader) -> Findings {
-        let mut findings = Findings { problems: self.cluster.problems(), limits: self.limits() };
+        let mut findings = Findings { problems: self.cluster.check_alone().problems, limits: self.limits() };
         // Each check takes the late topics that its problems explain.
         let mut late = backlogs::late_topics(self);
         let recent = recent::of_topics(self);

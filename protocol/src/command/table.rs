@@ -723,7 +723,8 @@ pub static TABLE: &[Spec] = &[
         "per channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
     row!(64 "STATUS" -1 FAST, NONE, Cluster, Read, cluster::status, "STATUS [TOPICS | CLIENTS]",
         "Shows the state of this node and its replicas. TOPICS adds its largest topics, and needs read access to all names. \
-        CLIENTS adds closed_clients: node, address and name of the last clients that each node has closed for their memory. It \
+        CLIENTS adds closed_clients: node, address and name of the last clients that each node has closed for their memory, and \
+        busiest_hosts: node, address, name and connections of the hosts that fill a node which refuses clients. It \
         needs access to all names and channels.",
         "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
         cluster has stored it), session, stop (ok, or no and the reason), lost (shards whose local replica must be \
@@ -731,7 +732,8 @@ pub static TABLE: &[Spec] = &[
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), differing_settings \
         (one text per setting that differs between members), memory_usage and disk_usage (bytes by kind), memory_advice and \
         disk_advice (nil, or the largest part and what to do), capacity_warnings (one text per current or imminent loss or delay from \
-        low memory or disk space), spread_advice (nil, or what MEMBER SPREAD would improve), memory_capacity_bytes and \
+        low memory or disk space), spread_advice (nil, or what MEMBER SPREAD would improve), memory_limit_bytes, \
+        memory_capacity_bytes and \
         memory_free_bytes (the memory for data, and its unused part), disk_spare_bytes (the free space above the reserve), \
         each nil if unknown, and shards: for each its role, \
         term, leader, commit and applied index, digest, snapshot index, level, differs_from (nodes whose replica differs), \

@@ -63,14 +63,13 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
     {
         workers.add_lock_users(row);
     }
-    let largest_topics = Reply::Array(query.largest_topics(b"*").await);
     let data = json!({
         "node": node.own.0.0,
         "identity": identity(query, node),
         "status": to_json(&cluster.status, usize::MAX),
         "members": to_json(&cluster.members, usize::MAX),
         "shards": to_json(&cluster.shards, usize::MAX),
-        "largest_topics": to_json(&largest_topics, usize::MAX),
+        "largest_topics": to_json(&Reply::Array(cluster.largest_topics.clone()), usize::MAX),
         "history": history.points(),
         "problems": Vec::from_iter(findings.problems.iter().map(problems::describe)),
         "limits": findings.limits,
@@ -90,7 +89,9 @@ async fn cluster_state(query: &Query<'_>, node: &Node) -> ClusterState {
     let status = if query.may_send(&with_clients) { &with_clients[..] } else { &with_clients[..1] };
     let (status, members, shards) =
         tokio::join!(query.ask(status), query.ask(&[b"MEMBERS"]), query.ask(&[b"SHARDS"]));
-    ClusterState::new(status, members, shards, node.shared.why_not_ready(node.own).map(Into::into))
+    let state =
+        ClusterState::new(status, members, shards, node.shared.why_not_ready(node.own).map(Into::into));
+    ClusterState { largest_topics: query.largest_topics(b"*").await, ..state }
 }
 
 /// Keeps the topics with problems, then those with dead letters, then the longest. Dead-letter

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_engine::effect::{ClientRefusal, Input};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +19,7 @@ use super::socket::Socket;
 use super::stream::Stream;
 use super::tls_acceptor::TlsAcceptor;
 use crate::memory::is_critical;
+use crate::os::log_limit::OnceAMinute;
 use crate::os::open_files::ConnectionLimits;
 use crate::os::sockets::{self, KeepAlive};
 use crate::shared_state::Shared;
@@ -47,6 +49,8 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
 };
 /// The longest time for a refused client to read the error message.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The report of a refusal names this many hosts.
+const NAMED_HOSTS: usize = 3;
 
 /// Counts one connection towards the limit of client connections, until this value is dropped.
 struct ConnectionCount(Arc<AtomicUsize>);
@@ -67,7 +71,7 @@ pub async fn accept_all(
     io_threads: Arc<IoThreads>,
 ) {
     let count = Arc::new(AtomicUsize::new(0));
-    let mut critical_max = None;
+    let (mut critical_max, refusal_reports) = (None, OnceAMinute::new());
     let tls_acceptor = Arc::new(TlsAcceptor::start(Arc::clone(&shared.security)));
     loop {
         let (stream, address) = tokio::select! {
@@ -85,6 +89,9 @@ pub async fn accept_all(
         let is_accepted = before < max || has_descriptor && shared.logins.make_room();
         shared.traffic.count_connection(is_accepted);
         if !is_accepted {
+            if refusal_reports.is_due() {
+                report_refusal(max, limits, &client_registry, &shared);
+            }
             if has_descriptor {
                 tokio::spawn(async move {
                     refuse(stream, refusal_text(max, limits), &tls_acceptor).await;
@@ -108,19 +115,35 @@ pub async fn accept_all(
     }
 }
 
-/// Returns the error for a client above `max`, which names the limit that the operator can raise.
-fn refusal_text(max: usize, limits: ConnectionLimits) -> String {
-    let limit = if max < limits.clients {
+/// Returns the limit that the operator can raise if the node accepts only `max` clients.
+fn limit_name(max: usize, limits: ConnectionLimits) -> &'static str {
+    if max < limits.clients {
         "memory"
     } else if limits.lacks_files {
         "limit of open files (ulimit -n)"
     } else {
         "--max-clients"
-    };
+    }
+}
+
+fn refusal_text(max: usize, limits: ConnectionLimits) -> String {
     format!(
         "-BUSY {max} clients are connected, the maximum; close connections or use another node, or raise \
-         this node's {limit}\r\n"
+         this node's {}\r\n",
+        limit_name(max, limits)
     )
+}
+
+/// Tells the log and the list of problems that clients are refused, and who has the connections.
+fn report_refusal(max: usize, limits: ConnectionLimits, clients: &ClientRegistry, shared: &Shared) {
+    let reason = format!("it had {max} clients, the most that its {} allows", limit_name(max, limits));
+    let busiest_hosts = clients.busiest_hosts(NAMED_HOSTS);
+    let hosts = busiest_hosts.iter().map(|host| format!("{} has {}", host.address, host.connections));
+    tracing::warn!(
+        "this node has refused a connection: {reason}; of them, {}; close connections, or raise that limit",
+        Vec::from_iter(hosts).join(", ")
+    );
+    shared.engine_queue.post(Input::ClientsRefused(ClientRefusal { reason, busiest_hosts }.into()), 1024);
 }
 
 /// Sends an error message, with TLS if the client begins a handshake, and waits until the client

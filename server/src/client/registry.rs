@@ -1,7 +1,8 @@
 //! The connected clients of a node, for the command CLIENT.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +10,8 @@ use parking_lot::Mutex;
 use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::ClientKill;
 use quorate_protocol::database::Database;
-use quorate_protocol::limits::VALUE_MAX;
+use quorate_protocol::health::ClientHost;
+use quorate_protocol::limits::{VALUE_MAX, WORKER_NAME_MAX};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::os::clock;
@@ -64,6 +66,27 @@ impl ClientRegistry {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Returns the `count` hosts with the most connections, in that order.
+    pub(super) fn busiest_hosts(&self, count: usize) -> Vec<ClientHost> {
+        let clients = self.clients.lock();
+        let mut hosts = BTreeMap::<IpAddr, (u64, &[u8])>::new();
+        for row in clients.values() {
+            let (connections, name) = hosts.entry(row.address.ip().to_canonical()).or_default();
+            *connections += 1;
+            if let Some(identity) = row.identity.as_ref().filter(|identity| !identity.name.is_empty()) {
+                *name = &identity.name[..identity.name.len().min(WORKER_NAME_MAX)];
+            }
+        }
+        let mut hosts = Vec::from_iter(hosts);
+        hosts.sort_by_key(|(_, (connections, _))| Reverse(*connections));
+        let describe = |(address, (connections, name)): (IpAddr, (u64, &[u8]))| ClientHost {
+            address: address.to_string(),
+            name: Bytes::copy_from_slice(name),
+            connections,
+        };
+        hosts.into_iter().take(count).map(describe).collect()
     }
 
     /// Returns the reply to CLIENT LIST.

@@ -210,6 +210,7 @@ impl Watcher {
         *MEASURED.lock() = MeasuredMemory {
             resident_bytes: process.resident_bytes,
             allocated_bytes: allocated,
+            limit_bytes: LIMIT_BYTES.load(Ordering::Relaxed),
             capacity_bytes: headroom.memory.capacity_bytes,
             freed_bytes: headroom.reusable_bytes,
             other_processes_bytes: headroom.others_bytes,

@@ -30,7 +30,7 @@ import {
 /** @typedef {{ tone: Tone, title: string, lines: Content[] }} Answer */
 
 /** With these kinds of problems, the cluster is unhealthy. With the others of `WARNINGS`, it is available. */
-const FAULTS = ["damaged_replica", "refused_writes"];
+const FAULTS = ["damaged_replica", "refused_writes", "refused_clients"];
 const WARNINGS = ["waiting_replica", "closed_clients", "impaired_node", "capacity", "catch_up"];
 /** The time between two points of the history. */
 const POINT_MS = 2000;

@@ -63,6 +63,7 @@ export interface Status {
   leader_zone: string | null;
   links: { node: number; round_trip_us: number }[];
   memory_usage: Parts;
+  memory_limit_bytes: number | null;
   disk_usage: Parts;
   capacity_warnings: string[];
   spread_advice: string | null;

@@ -33,7 +33,8 @@ export function showUsage({ status, largest_topics: topics }) {
   const { memory_usage: memory, disk_usage: disk } = status;
   const kinds = KINDS.filter((kind) => memory[kind] || disk[kind]);
   const rows = kinds.map((kind) => [kind, share(memory, kind), share(disk, kind)]);
-  show("usage-total", `of this node: ${size(total(memory))} in memory, ${size(total(disk))} on disk`);
+  const limit = status.memory_limit_bytes === null ? "" : ` of ${size(status.memory_limit_bytes)}`;
+  show("usage-total", `of this node: ${size(total(memory))}${limit} in memory, ${size(total(disk))} on disk`);
   const warnings = status.capacity_warnings.map((text) => element("p", "warning", sentence(text)));
   show("usage", ...warnings, table(["Kind", "#Memory", "#Disk"], rows));
   const cells = (/** @type {Parts} */ parts) => [size(total(parts)), muted(largest(parts))];
