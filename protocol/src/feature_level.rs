@@ -216,6 +216,8 @@ pub enum LevelChange {
     SlotsMixed,
     /// GETV FILL and SET have the option TICKET, and CANCEL FILL has FAILED (`Work::FailFill`).
     FillTickets,
+    /// QRETRY has the option GROUP.
+    GroupsRetriedSingly,
 }
 
 impl LevelChange {
@@ -300,6 +302,7 @@ impl LevelChange {
             | Self::NestedLocksSearched
             | Self::SlotsMixed
             | Self::FillTickets
+            | Self::GroupsRetriedSingly
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

@@ -106,7 +106,7 @@ fn ids(words: &mut Words<'_>, known: &'static [&'static str]) -> Result<JobIds, 
     let topic = words.topic()?;
     // The first word is an ID, whatever it looks like.
     let is_option = |word: &&Bytes| known.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
-    let option_count = words.rest.iter().skip(1).rev().take_while(is_option).count();
+    let option_count = words.rest.iter().skip(1).skip_while(|word| !is_option(word)).count();
     let (ids, options) = words.rest.split_at(words.rest.len() - option_count);
     words.rest = ids;
     let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(job_id).collect::<Result<_, _>>()?;
@@ -116,6 +116,7 @@ fn ids(words: &mut Words<'_>, known: &'static [&'static str]) -> Result<JobIds, 
         forget: Added(None),
         children: false,
         dead_children: false,
+        group: None,
         rights: DeadLetterRights(None),
     };
     words.rest = options;
@@ -123,6 +124,7 @@ fn ids(words: &mut Words<'_>, known: &'static [&'static str]) -> Result<JobIds, 
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "FORGET" => jobs.forget.0 = Some(()),
+            "GROUP" => jobs.group = Some(words.name("group")?),
             _ => {
                 jobs.children = true;
                 jobs.dead_children |= option == "DEADCHILDREN";
@@ -137,7 +139,7 @@ pub(super) fn remove(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn retry(words: &mut Words<'_>) -> Parsed {
-    op(Op::RetryJobs(ids(words, &["CHILDREN"])?))
+    op(Op::RetryJobs(ids(words, &["GROUP", "CHILDREN"])?))
 }
 
 /// Reads the value of the option TENANT, KEY or CONTAINS.

@@ -582,8 +582,8 @@ pub static TABLE: &[Spec] = &[
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
         "Resumes delivery to one or all groups. Only TENANT resumes a paused tenant.",
         "OK; -NOGROUP for an unknown group", "O(groups)"),
-    row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...] [CHILDREN]",
-        "Makes delayed jobs ready, and returns dead letters to the groups where they failed. CHILDREN also retries failed children, recursively.",
+    row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...] [GROUP g] [CHILDREN]",
+        "Makes delayed jobs ready, and returns dead letters to the groups where they failed. GROUP leaves the jobs unchanged in all other groups. CHILDREN also retries failed children, recursively.",
         "the number of jobs made ready, including retried children", "O(groups * log n) per job"),
     row!(171 "QSERVE" -4 WRITE, ONE, Queues, Idempotent, queues::serve, "QSERVE topic worker slots [GROUP g]",
         "Declares this connection a worker of a topic, so that it is a consumer also while it is too busy to \

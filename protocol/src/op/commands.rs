@@ -53,6 +53,10 @@ fn lock_level(op: &Lock) -> FeatureLevel {
     if op.within.is_empty() { FLOOR } else { LevelChange::NestedLocksSearched.level() }
 }
 
+fn retry_level(op: &JobIds) -> FeatureLevel {
+    if op.group.is_some() { LevelChange::GroupsRetriedSingly.level() } else { FLOOR }
+}
+
 fn set_level(op: &Set) -> FeatureLevel {
     if matches!(op.when, When::Ticket(_)) { LevelChange::FillTickets.level() } else { FLOOR }
 }
@@ -484,7 +488,7 @@ commands! {
         RemoveJobs(op: JobIds) = 94, "QREMOVE", FLOOR, Takes::Rights(&mut op.rights) =>
             jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
-        RetryJobs(op: JobIds) = 95, "QRETRY", FLOOR, Takes::Rights(&mut op.rights) =>
+        RetryJobs(op: JobIds) = 95, "QRETRY", retry_level(op), Takes::Rights(&mut op.rights) =>
             jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
         Pause(op: Pause) = 96, "QPAUSE", FLOOR, Takes::Nothing =>
@@ -618,7 +622,8 @@ fn ack(op: &Ack) -> Description<'_, Op> {
 
 #[inline]
 fn jobs(op: &JobIds, demand: Demand) -> Description<'_, Op> {
-    write(Topic(&op.topic), demand, InOrder).in_multi().holds(8 * op.ids.len() + op.rights.bytes())
+    let bytes = 8 * op.ids.len() + length(op.group.as_ref()) + op.rights.bytes();
+    write(Topic(&op.topic), demand, InOrder).in_multi().holds(bytes)
 }
 
 #[inline]

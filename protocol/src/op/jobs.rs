@@ -118,6 +118,8 @@ pub struct JobIds {
     pub children: bool,
     /// `DEADCHILDREN` of QREMOVE, which also sets `children`: dead children are removed too.
     pub dead_children: bool,
+    /// `GROUP` of QRETRY: the jobs stay as they are in all other groups.
+    pub group: Option<Bytes>,
     /// Where the user may read and write.
     pub rights: DeadLetterRights,
 }
@@ -128,17 +130,29 @@ impl Wire for JobIds {
         self.ids.put(out);
         self.forget.put(out);
         // Without CHILDREN, this byte is the one with which an `Option` begins.
-        [self.rights.0.is_some(), self.children, self.dead_children].put(out);
+        [self.rights.0.is_some(), self.children, self.dead_children, self.group.is_some()].put(out);
         if let Some(patterns) = &self.rights.0 {
             patterns.put(out);
+        }
+        if let Some(group) = &self.group {
+            group.put(out);
         }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, ids, forget) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
-        let [has_patterns, children, dead_children] = <[bool; 3]>::take(input)?;
+        let [has_patterns, children, dead_children, has_group] = <[bool; 4]>::take(input)?;
         let rights = DeadLetterRights(has_patterns.then(|| Wire::take(input)).transpose()?);
-        Ok(Self { topic, ids, forget, children, dead_children, rights })
+        let group = has_group.then(|| Wire::take(input)).transpose()?;
+        Ok(Self { topic, ids, forget, children, dead_children, group, rights })
+    }
+}
+
+impl JobIds {
+    /// Returns true if the command changes jobs in the group with this name.
+    #[must_use]
+    pub fn reaches(&self, group: &[u8]) -> bool {
+        self.group.as_ref().is_none_or(|only| only == group)
     }
 }
 

@@ -53,6 +53,7 @@ transcripts! {
     rate_limits
     restarts
     retention
+    retry_in_group
     scripts
     scripts_as_in_redis
     steps

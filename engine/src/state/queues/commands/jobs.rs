@@ -42,11 +42,11 @@ impl Queues {
             }
         }
         let mut jobs = descendants.jobs;
-        self.change_descendants(ctx, descendants, action, out);
+        self.change_descendants(ctx, op, descendants, action, out);
         for &id in &op.ids {
             // In a transaction, the job may have become a dead letter since the check.
             let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
-            let messages: Vec<Located> = self.view().find_job(&op.topic, id).filter(is_permitted).collect();
+            let messages: Vec<Located> = self.view().named_messages(op, id).filter(is_permitted).collect();
             let mut has_changed = false;
             let forgotten = self
                 .view()
@@ -62,7 +62,7 @@ impl Queues {
                         self.remove(ctx, message, out);
                         true
                     }
-                    JobAction::Retry => self.retry(ctx, message),
+                    JobAction::Retry => self.retry(ctx, op, message),
                 };
             }
             // The events of the removal have needed the name.
@@ -78,7 +78,14 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
-    fn change_descendants(&mut self, ctx: &Ctx, found: Descendants, action: JobAction, out: &mut Outcomes) {
+    fn change_descendants(
+        &mut self,
+        ctx: &Ctx,
+        op: &JobIds,
+        found: Descendants,
+        action: JobAction,
+        out: &mut Outcomes,
+    ) {
         for (parent, labels) in &found.forgotten {
             self.steps.forget_children(*parent, labels);
             self.statistics.mark_changed(parent.group);
@@ -87,7 +94,7 @@ impl Queues {
         for message in found.messages.into_iter().rev() {
             match action {
                 JobAction::Remove => self.remove_job(ctx, message.topic, message.id, out),
-                JobAction::Retry => _ = self.retry(ctx, message),
+                JobAction::Retry => _ = self.retry(ctx, op, message),
             }
         }
     }
@@ -127,7 +134,7 @@ impl Queues {
 
     /// Revives a dead letter, or ends the delay or the wait of a job. Returns false if that changes
     /// nothing.
-    fn retry(&mut self, ctx: &Ctx, message @ Located { topic, id }: Located) -> bool {
+    fn retry(&mut self, ctx: &Ctx, op: &JobIds, message @ Located { topic, id }: Located) -> bool {
         let groups = self.topics.groups_of(topic).to_vec();
         if self.messages.origin(id).is_some() {
             if self.bug.is(Bug::RetriedJobLost) {
@@ -142,6 +149,9 @@ impl Queues {
         }
         let mut has_changed = false;
         for key in groups.into_iter().map(|group| DeliveryKey { group, id }) {
+            if !op.reaches(&self.topics.group(key.group).name) {
+                continue;
+            }
             // A message that waits for an earlier one with its UNIQUE text must not run beside it.
             let state = self.deliveries.get(key).map(|row| &row.state);
             if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_)))

@@ -12,8 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::MULTI_WORK_MAX;
-use quorate_protocol::op::JobIds;
-use quorate_protocol::op::RESULT_TOO_LARGE;
+use quorate_protocol::op::{DEFAULT_GROUP, JobIds, RESULT_TOO_LARGE};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::View;
@@ -47,10 +46,11 @@ enum Reached {
 }
 
 impl View<'_> {
-    /// The result is empty unless the command has the option CHILDREN.
+    /// The result is empty unless the command has the option CHILDREN. Only the default group has
+    /// children.
     pub(crate) fn descendants(&self, op: &JobIds, action: JobAction) -> Descendants {
         let mut found = Descendants::default();
-        if !op.children {
+        if !op.children || !op.reaches(DEFAULT_GROUP) {
             return found;
         }
         let named = op.ids.iter().filter_map(|id| self.find_job_key(&op.topic, *id));

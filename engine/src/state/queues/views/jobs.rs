@@ -121,9 +121,19 @@ impl View<'_> {
         check_dead_letter_rights(rights, self.topics.name(topic))
     }
 
+    /// The messages that a QREMOVE or QRETRY reaches by one of its ids.
+    pub(crate) fn named_messages(&self, op: &JobIds, id: u64) -> impl Iterator<Item = Located> {
+        self.find_job(&op.topic, id).filter(|message| match self.messages.origin(message.id) {
+            Some((_, group)) => op.reaches(group),
+            None => self
+                .unsettled(message.topic, message.id)
+                .any(|key| op.reaches(&self.topics.group(key.group).name)),
+        })
+    }
+
     /// The messages that a QREMOVE or QRETRY names, if the user may change them all.
     pub(crate) fn check_jobs(&self, op: &JobIds) -> Result<Vec<Located>, Reply> {
-        let found: Vec<Located> = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)).collect();
+        let found: Vec<Located> = op.ids.iter().flat_map(|id| self.named_messages(op, *id)).collect();
         // The publisher IDs of a dead letter belong to its first topic.
         let first_topics = op.ids.iter().filter_map(|id| Some(self.forgotten_ids(op, *id).next()?.topic()));
         let mut topics = found.iter().map(|message| message.topic).chain(first_topics);
