@@ -180,12 +180,14 @@ pub(crate) struct JobSelection {
     /// The topic.
     #[arg(value_parser = word())]
     pub(crate) topic: Bytes,
-    /// The job's first id, which selects it in all groups, or its current id.
+    /// The job's first id, which selects it in all groups, or its current id. A retry takes
+    /// --group to select it in one.
     #[arg(value_name = "ID", value_parser = job_id, required_unless_present_any = ["all", "name"])]
-    #[arg(conflicts_with_all = ["all", "yes", "JobFilter"])]
+    #[arg(conflicts_with_all = ["all", "yes", "state", "tenant", "key", "contains", "reason"])]
     pub(crate) ids: Vec<u64>,
     /// The NAME of one job, instead of its id.
-    #[arg(long, value_parser = word(), conflicts_with_all = ["ids", "all", "yes", "JobFilter"])]
+    #[arg(long, value_parser = word())]
+    #[arg(conflicts_with_all = ["ids", "all", "yes", "state", "tenant", "key", "contains", "reason"])]
     pub(crate) name: Option<Bytes>,
     /// All jobs that `job list` finds with the same flags. They are counted first.
     #[arg(long)]

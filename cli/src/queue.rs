@@ -82,17 +82,18 @@ async fn set_pause(
         return Ok(());
     }
     let of = part.map(|(kind, name)| format!("{kind} {} of ", cells::name(name))).unwrap_or_default();
-    screen.line(&format!("{} {of}{}", if is_pause { "paused" } else { "resumed" }, cells::name(topic)));
+    let info = client.call(["QINFO".into(), topic.clone()]).await.unwrap_or(Reply::Nil);
+    let all = if group.is_none() && items(field(&info, "groups")).len() > 1 { " in all groups" } else { "" };
+    screen.line(&format!("{} {of}{}{all}", if is_pause { "paused" } else { "resumed" }, cells::name(topic)));
     if let Some(text) = unknown {
         screen.note(&text);
-    } else if tenant.is_some() && count_in_info(client, topic, "tenants").await > tenants_before {
+    } else if tenant.is_some() && number_in(&info, "tenants") > tenants_before {
         screen.note("this tenant has no jobs or limits; check its name");
     }
     if is_pause {
         hints.suggest("to resume", "queue resume", &[topic], part.as_slice());
         return Ok(());
     }
-    let info = client.call(["QINFO".into(), topic.clone()]).await.unwrap_or(Reply::Nil);
     if tenant.is_none() && field(&info, "paused_tenants").is_some() {
         hints.suggest("some tenants stay paused", "queue tenants", &[topic], &[]);
     }

@@ -7,9 +7,11 @@
 #![warn(missing_docs)]
 
 mod dead_letters;
+mod ended_job;
 mod entries;
 mod events;
 mod job_output;
+mod job_scope;
 mod lists;
 mod printable;
 pub mod problems;
@@ -21,9 +23,11 @@ mod topic_list;
 mod workers;
 
 pub use dead_letters::{DeadLetterCounts, count_by_tenant};
+pub use ended_job::{final_outcome, present_entries};
 pub use entries::{entry_name, entry_time_ms};
 pub use events::{HistorySetting, JobEvents, events_of_job, turn_on_history};
 pub use job_output::{JobOutput, JobValue, result_in_event};
+pub use job_scope::{ChildCounts, JobChange, JobScope, Target};
 pub use lists::{List, ListReader, Scope, Topics, readable_from};
 pub use printable::is_printable;
 pub use reader::Reader;

@@ -39,9 +39,13 @@ fn json_of(response: &str) -> Value {
 }
 
 fn send(cluster: &Cluster, id: usize, is_tls: bool, line: &str, headers: &str) -> String {
+    send_with_body(cluster, id, is_tls, &format!("{line} HTTP/1.1\r\n{headers}\r\n"))
+}
+
+fn send_with_body(cluster: &Cluster, id: usize, is_tls: bool, text: &str) -> String {
     let exchange = || -> io::Result<String> {
         let mut tcp = TcpStream::connect(SocketAddr::new(cluster.address(id).ip(), cluster.admin_port(id)))?;
-        let (text, mut response) = (format!("{line} HTTP/1.1\r\n{headers}\r\n"), String::new());
+        let mut response = String::new();
         let connect = |tcp| Tls::connect(tcp, client_config(cluster.secret_file()), "localhost");
         if let Tls(Some(mut session)) = if is_tls { connect(&mut tcp)? } else { Tls::default() } {
             let mut stream = rustls::Stream::new(&mut *session, &mut tcp);
@@ -329,15 +333,17 @@ fn by_default_neither_the_history_nor_a_search_shows_the_content_of_jobs() {
 fn a_signal_needs_json_and_is_logged_without_its_value() {
     let cluster = with_full_access(Cluster::plan(1));
     let id = cluster.client(1).ask("PUB t x");
-    let signal = |rest: &str| {
-        act(&cluster, &format!("action=signal&topic=t&id={id}&{rest}"), &format!("{LOCALHOST}{FROM_PAGE}"))
+    let signal = |rest: &str, value: &str| {
+        let line = format!("POST /page/action?action=signal&topic=t&id={id}&{rest} HTTP/1.1");
+        let headers = format!("{LOCALHOST}{FROM_PAGE}Content-Length: {}\r\n", value.len());
+        send_with_body(&cluster, 1, false, &format!("{line}\r\n{headers}\r\n{value}"))
     };
-    for wrong in ["name=ok", "value=1", "name=ok&value=yes"] {
-        assert_eq!(status(&signal(wrong)), "400", "{wrong}");
+    for (rest, value) in [("name=ok", ""), ("", "1"), ("name=ok", "yes")] {
+        assert_eq!(status(&signal(rest, value)), "400", "{rest} {value}");
     }
-    assert_eq!(json_of(&signal("name=ok&value=%22SECRET%22")), 1);
+    assert_eq!(json_of(&signal("name=ok", r#""SECRET""#)), 1);
     assert_eq!(actions_until(&cluster, &format!("QSIGNAL t {id} ok")).len(), 1);
-    assert_eq!(json_of(&signal("name=m1&value=%22SECRET%22&inbox")), 1);
+    assert_eq!(json_of(&signal("name=m1&inbox", r#""SECRET""#)), 1);
     assert_eq!(actions_until(&cluster, &format!("QSIGNAL t {id} m1 INBOX")).len(), 2);
 }
 

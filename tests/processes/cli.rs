@@ -8,6 +8,7 @@ mod follow_and_elect;
 mod history;
 mod import;
 mod input;
+mod job_scopes;
 mod jobs;
 mod link;
 mod lock_descendants;

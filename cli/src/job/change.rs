@@ -2,58 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_inspection::JobScope;
 use serde_json::json;
 
 use super::children;
 use super::get::{get, no_job};
-use crate::error::{CliError, REFUSED};
-use crate::fields::{bytes_in, number};
+use super::scope::Action;
+use crate::error::{CliError, REFUSED, USAGE};
+use crate::fields::{bytes_in, field, items};
 use crate::job_arguments::JobSelection;
 use crate::output::Screen;
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Action {
-    Retry { children: bool },
-    Remove { forget_id: bool, children: bool, dead_children: bool },
-}
-
-impl Action {
-    pub(super) fn is_retry(self) -> bool {
-        matches!(self, Self::Retry { .. })
-    }
-
-    pub(super) fn has_children(self) -> bool {
-        let (Self::Retry { children } | Self::Remove { children, .. }) = self;
-        children
-    }
-
-    pub(super) fn done(self) -> &'static str {
-        if self.is_retry() { "retried" } else { "removed" }
-    }
-
-    /// Returns the number of jobs that it has changed, with their children.
-    pub(super) async fn apply(self, client: &Client, topic: &Bytes, ids: &[u64]) -> Result<u64, Error> {
-        let mut words = vec![Bytes::from(if self.is_retry() { "QRETRY" } else { "QREMOVE" }), topic.clone()];
-        words.extend(ids.iter().map(|id| Bytes::from(id.to_string())));
-        if matches!(self, Self::Remove { dead_children: true, .. }) {
-            words.push("DEADCHILDREN".into());
-        } else if self.has_children() {
-            words.push("CHILDREN".into());
-        }
-        if matches!(self, Self::Remove { forget_id: true, .. }) {
-            words.push("FORGET".into());
-        }
-        let reply = client.call(words).await?;
-        number(&reply).ok_or_else(|| Error::Unexpected(Box::new(reply)))
-    }
-}
+use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader};
 
 enum Outcome {
-    /// With the number of jobs, which includes the children.
-    Changed(u64),
+    Changed,
     /// With the cause.
     Unchanged(&'static str),
     Unknown,
@@ -66,29 +30,16 @@ pub(super) async fn run(
     action: Action,
     args: &JobSelection,
 ) -> Result<(), CliError> {
-    let done = action.done();
+    if !action.is_retry() && args.filter.group.is_some() {
+        let text = "--group cannot be used with an id or a name here; to remove the dead letter of one group, \
+                    give the id that `job list --state dead` shows";
+        return Err(CliError::new(USAGE, text));
+    }
     let (mut changed, mut unchanged, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     let (mut seen, mut errors, mut stop) = (BTreeSet::new(), Vec::new(), None);
     for id in args.ids.iter().copied().filter(|id| seen.insert(*id)) {
-        if action.is_retry()
-            && !screen.is_json()
-            && get(client, &args.topic, id, Some(0)).await.is_ok_and(|job| children::is_parent_gone(&job))
-        {
-            children::warn_of_gone_parent(screen, &format!("job {id}"));
-        }
-        match change(client, action, &args.topic, id).await {
-            Ok(Outcome::Changed(_)) if screen.is_json() => changed.push(id),
-            Ok(Outcome::Changed(jobs)) => {
-                let all = if jobs > 1 && action.has_children() {
-                    format!("; with its children, {jobs} jobs")
-                } else {
-                    String::new()
-                };
-                screen.line(&format!("{done} job {id}{all}"));
-                if action == (Action::Retry { children: false }) {
-                    children::warn_of_plain_retry(client, screen, &args.topic, id).await;
-                }
-            }
+        match change(client, screen, action, args, id).await {
+            Ok(Outcome::Changed) => changed.push(id),
             Ok(Outcome::Unchanged(why)) => {
                 unchanged.push(id);
                 errors.push(CliError::new(REFUSED, format!("job {id} was not retried: {why}")));
@@ -118,18 +69,54 @@ pub(super) async fn run(
     last.map_or(Ok(()), Err)
 }
 
-async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Result<Outcome, Error> {
-    if let jobs @ 1.. = action.apply(client, topic, &[id]).await? {
-        return Ok(Outcome::Changed(jobs));
+async fn change(
+    client: &Client,
+    screen: &Screen,
+    action: Action,
+    args: &JobSelection,
+    id: u64,
+) -> Result<Outcome, Error> {
+    let (topic, group) = (&args.topic, args.filter.group.as_deref());
+    let reader = TimedReader::new(client, DETAILS_TIME_MAX);
+    let (scope, _) = JobScope::of_job(&reader, topic, action.change(), id, group).await;
+    reader.finish()?;
+    if scope.without_parent > 0 {
+        children::warn_of_gone_parent(screen, &format!("job {id}"));
     }
-    let job = if action.is_retry() { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
-    Ok(Outcome::Unchanged(match bytes_in(&job, "state") {
-        b"" => return Ok(Outcome::Unknown),
-        b"dead" if children::holds_unread(&job) => {
-            "it holds unread messages, and is no job; read it, and remove it"
-        }
-        b"dead" => "the dead letter is leased, or its group was deleted; try later, or use GROUPADD",
-        b"delayed" => "it waits until an earlier job with the same UNIQUE text has finished",
-        _ => "it is already ready or leased",
-    }))
+    let jobs = action.apply(client, topic, &Vec::from_iter(scope.targets.iter().cloned())).await?;
+    if jobs == 0 {
+        let job = if action.is_retry() { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
+        return Ok(why_unchanged(&job, group));
+    }
+    if screen.is_json() {
+        return Ok(Outcome::Changed);
+    }
+    let all = if jobs > 1 { format!("; with its children, {jobs} jobs") } else { String::new() };
+    screen.line(&format!("{} job {id}{}{all}", action.done(), action.place(&scope)));
+    action.remarks(&scope).iter().for_each(|remark| screen.note(remark));
+    if let Some(id) = scope.possible_parent.filter(|_| action == Action::Retry { children: false }) {
+        children::warn_of_plain_retry(client, screen, topic, id).await;
+    }
+    Ok(Outcome::Changed)
+}
+
+/// Takes the reply to QGET.
+fn why_unchanged(job: &Reply, group: Option<&[u8]>) -> Outcome {
+    if *job == Reply::Nil {
+        return Outcome::Unknown;
+    }
+    let rows = items(field(job, "groups")).iter();
+    let rows = rows.filter(|row| group.is_none_or(|name| bytes_in(row, "group") == name));
+    let states = Vec::from_iter(rows.map(|row| bytes_in(row, "state")));
+    Outcome::Unchanged(if states.is_empty() {
+        "this group does not have it"
+    } else if children::holds_unread(job) {
+        "it holds unread messages, and is no job; read it, and remove it"
+    } else if states.contains(&&b"dead"[..]) {
+        "the dead letter is leased, or its group was deleted; try later, or use GROUPADD"
+    } else if states.contains(&&b"delayed"[..]) {
+        "it waits until an earlier job with the same UNIQUE text has finished"
+    } else {
+        "it is already ready or leased"
+    })
 }

@@ -3,26 +3,25 @@
 //! Invariant: only the jobs that were counted are changed. So a retried job that dies again at
 //! once does not keep the command running.
 
-use std::collections::BTreeSet;
-
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code};
+use quorate_inspection::{JobScope, Target};
 use quorate_protocol::limits::MANY_MAX;
 use serde_json::json;
 
-use super::change::Action;
 use super::children;
 use super::list::has_dead_letters_elsewhere;
+use super::scope::{Action, jobs};
 use super::search::Search;
 use crate::cells;
 use crate::confirmation::confirm;
 use crate::error::{CliError, REFUSED, USAGE};
-use crate::fields::number_in;
 use crate::job_arguments::JobSelection;
 use crate::output::Screen;
 use crate::pages::unknown_topic;
 use crate::progress::Progress;
 use crate::shell_words::flag;
+use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader};
 
 pub(super) async fn run(
     client: &Client,
@@ -39,52 +38,65 @@ pub(super) async fn run(
     if args.filter.reason.as_ref().is_some_and(|reason| reason.is_empty()) {
         return Err(CliError::new(USAGE, "--reason is empty, and would match every healthy job; omit it"));
     }
-    let Selected { mut ids, with_steps, without_parent, skipped } = find(client, action, args).await?;
-    if let Some(id) = skipped.first().filter(|_| !screen.is_json()) {
-        screen.note(&format!(
-            "skipping {} that REDRIVE skips too, such as the child of a cancelled job; `job show` with the id {id} says why",
-            jobs(skipped.len() as u64)
-        ));
+    let scope = find(client, action, args).await?;
+    if !screen.is_json() {
+        warn(client, screen, action, args, &scope).await;
     }
-    if action.is_retry() && without_parent > 0 {
-        children::warn_of_gone_parent(screen, &jobs(without_parent));
-    }
-    if let Some(id) = with_steps.filter(|_| action == Action::Retry { children: false }) {
-        children::warn_of_plain_retry(client, screen, &args.topic, id).await;
-    }
-    let (count, flags) = (ids.len() as u64, args.filter.flags());
+    let mut targets = Vec::from_iter(scope.targets.iter().cloned());
+    let (count, flags) = (targets.len() as u64, args.filter.flags());
     let flags = String::from_iter(flags.iter().map(|(name, value)| flag(name, value)));
     let with = if flags.is_empty() { "" } else { " with" };
     let found = format!("found {} in {}{with}{flags}", jobs(count), cells::name(&args.topic));
     if count > 0 && !args.yes {
-        confirm(&found, &question(action))?;
+        confirm(&found, &question(action, &scope))?;
         // During the question, a job may have begun to run.
-        let still_found = BTreeSet::from_iter(find(client, action, args).await?.ids);
-        ids.retain(|id| still_found.contains(id));
+        let still_found = find(client, action, args).await?.targets;
+        targets.retain(|target| still_found.contains(target));
     } else if !screen.is_json() {
-        let unknown = if ids.is_empty() { unknown_topic(client, &args.topic).await } else { None };
+        let unknown = if targets.is_empty() { unknown_topic(client, &args.topic).await } else { None };
         screen.note(&unknown.unwrap_or(found));
     }
-    let changed = apply(client, action, args, &ids).await?;
-    let result =
-        if changed < ids.len() as u64 { check_none_left(client, action, args, &ids).await } else { Ok(()) };
+    let changed = apply(client, action, args, &targets).await?;
+    // Children count too, and could hide a dead letter that has stayed.
+    let may_hide = action.has_children() && scope.possible_parent.is_some() && args.filter.has_state("dead");
+    let result = if changed < targets.len() as u64 || may_hide {
+        check_none_left(client, action, args, &targets).await
+    } else {
+        Ok(())
+    };
     if screen.is_json() {
         let mut counts = json!({ "found": count, "changed": changed });
-        if !skipped.is_empty() {
-            counts["skipped"] = skipped.len().into();
+        if !scope.skipped.is_empty() {
+            counts["skipped"] = scope.skipped.len().into();
         }
         screen.value(&counts);
         return result;
     }
     let children = if action.has_children() { ", including children" } else { "" };
-    screen.line(&format!("{} {}{children}", action.done(), jobs(changed)));
+    screen.line(&format!("{} {}{}{children}", action.done(), jobs(changed), action.place(&scope)));
     if let (rest @ 1.., Ok(())) = (count.saturating_sub(changed), &result) {
         screen.note(&format!("{} changed in the meantime", jobs(rest)));
     }
     if args.filter.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
-        screen.note("the dead letters of the topic stay; to remove them, add --state dead");
+        screen.note("other dead letters of the topic stay; to remove them, add --state dead");
     }
     result
+}
+
+async fn warn(client: &Client, screen: &Screen, action: Action, args: &JobSelection, scope: &JobScope) {
+    if let Some(id) = scope.skipped.first() {
+        screen.note(&format!(
+            "skipping {} that REDRIVE skips too, such as the child of a cancelled job; `job show` with the id {id} says why",
+            jobs(scope.skipped.len() as u64)
+        ));
+    }
+    if scope.without_parent > 0 {
+        children::warn_of_gone_parent(screen, &jobs(scope.without_parent));
+    }
+    if let Some(id) = scope.possible_parent.filter(|_| action == Action::Retry { children: false }) {
+        children::warn_of_plain_retry(client, screen, &args.topic, id).await;
+    }
+    action.remarks(scope).iter().for_each(|remark| screen.note(remark));
 }
 
 /// Fails if some of these jobs still match. The others have run or become ready by themselves.
@@ -92,25 +104,32 @@ async fn check_none_left(
     client: &Client,
     action: Action,
     args: &JobSelection,
-    ids: &[u64],
+    targets: &[Target],
 ) -> Result<(), CliError> {
-    let still_found = BTreeSet::from_iter(find(client, action, args).await?.ids);
-    let left = Vec::from_iter(ids.iter().filter(|id| still_found.contains(id)));
-    let Some(first) = left.first() else { return Ok(()) };
+    let still_found = find(client, action, args).await?.targets;
+    let left = Vec::from_iter(targets.iter().filter(|target| still_found.contains(target)));
+    let Some(Target { id, group }) = left.first() else { return Ok(()) };
     let (count, done) = (jobs(left.len() as u64), action.done());
+    let group = group.as_ref().map(|name| flag("group", name)).unwrap_or_default();
     Err(CliError::new(
         REFUSED,
-        format!("{count} cannot be {done}; to see why, give the id {first} instead of --all"),
+        format!("{count} cannot be {done}; to see why, give the id {id}{group} instead of --all"),
     ))
 }
 
 /// Returns the number of changed jobs, with their children.
-async fn apply(client: &Client, action: Action, args: &JobSelection, ids: &[u64]) -> Result<u64, CliError> {
+async fn apply(
+    client: &Client,
+    action: Action,
+    args: &JobSelection,
+    targets: &[Target],
+) -> Result<u64, CliError> {
     let progress = Progress::start();
-    progress.count(action.done().into(), "jobs", Some(ids.len() as u64));
-    let (mut rest, mut batch_max, mut changed) = (ids, MANY_MAX, 0);
-    while !rest.is_empty() {
-        let (batch, later) = rest.split_at(rest.len().min(batch_max));
+    progress.count(action.done().into(), "jobs", Some(targets.len() as u64));
+    let (mut rest, mut batch_max, mut changed) = (targets, MANY_MAX, 0);
+    while let Some(first) = rest.first() {
+        let size = rest.iter().take(batch_max).take_while(|target| target.group == first.group).count();
+        let (batch, later) = rest.split_at(size);
         match action.apply(client, &args.topic, batch).await {
             Ok(jobs) => {
                 changed += jobs;
@@ -123,7 +142,8 @@ async fn apply(client: &Client, action: Action, args: &JobSelection, ids: &[u64]
             }
             Err(error) => {
                 let error = CliError::from(error);
-                let text = format!("{} ({} {} of {} before)", error.text, action.done(), changed, ids.len());
+                let text =
+                    format!("{} ({} {changed} of {} before)", error.text, action.done(), targets.len());
                 return Err(CliError { text, ..error });
             }
         }
@@ -131,40 +151,22 @@ async fn apply(client: &Client, action: Action, args: &JobSelection, ids: &[u64]
     Ok(changed)
 }
 
-#[derive(Default)]
-struct Selected {
-    ids: Vec<u64>,
-    /// The first job that has steps or children.
-    with_steps: Option<u64>,
-    /// The number of children whose parent is gone.
-    without_parent: u64,
-    /// The dead letters that a retry of all leaves. They are not in `ids`.
-    skipped: Vec<u64>,
-}
-
-async fn find(client: &Client, action: Action, args: &JobSelection) -> Result<Selected, CliError> {
-    let mut found = Selected::default();
-    let add = |job: &Reply| {
-        if action.is_retry() && children::no_redrive(job).is_some() {
-            return found.skipped.extend(number_in(job, "id"));
-        }
-        found.ids.extend(number_in(job, "id"));
-        found.with_steps = found.with_steps.or(number_in(job, "steps").and(number_in(job, "first_id")));
-        found.without_parent += u64::from(children::is_parent_gone(job));
-    };
+async fn find(client: &Client, action: Action, args: &JobSelection) -> Result<JobScope, CliError> {
+    let reader = TimedReader::new(client, DETAILS_TIME_MAX);
+    let mut scope = JobScope::new(&reader, &args.topic, action.change()).await;
+    reader.finish()?;
+    let add = |job: &Reply| scope.add_listed(job, args.filter.reason.as_deref());
     Search::new(client, &args.topic, &args.filter, 0).for_each(add).await?;
-    Ok(found)
+    Ok(scope)
 }
 
-fn jobs(count: u64) -> String {
-    format!("{count} job{}", if count == 1 { "" } else { "s" })
-}
-
-fn question(action: Action) -> String {
-    let them = if action.has_children() { "them and their children" } else { "them" };
-    if action.is_retry() {
-        format!("retry {them}")
-    } else {
-        format!("permanently remove {them} from all groups")
-    }
+fn question(action: Action, scope: &JobScope) -> String {
+    let children = match action {
+        Action::Retry { children: true } => ", with their failed children",
+        Action::Remove { dead_children: true, .. } => ", with their unfinished and dead children",
+        Action::Remove { children: true, .. } => ", with their unfinished children",
+        _ => "",
+    };
+    let verb = if action.is_retry() { "retry" } else { "permanently remove" };
+    format!("{verb} them{}{children}", action.place(scope))
 }

@@ -13,6 +13,7 @@ mod inbox;
 mod list;
 mod reasons;
 mod reopen;
+mod scope;
 mod search;
 mod show;
 mod steps;
@@ -25,7 +26,7 @@ use crate::error::CliError;
 use crate::hints::Hints;
 use crate::job_arguments::{JobId, JobSelection, JobVerb};
 use crate::output::Screen;
-use change::Action;
+use scope::Action;
 
 pub(crate) async fn run(
     cluster: &mut Cluster,

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_protocol::op::DEFAULT_GROUP;
 use serde_json::json;
 
 use super::get::{get, no_job};
 use crate::cells;
 use crate::error::{CliError, IN_DOUBT};
-use crate::fields::bytes_in;
+use crate::fields::{bytes_in, field, items};
 use crate::hints::Hints;
 use crate::job_arguments::JobId;
 use crate::output::Screen;
@@ -31,9 +32,12 @@ pub(super) async fn run(
         screen.value(&json!({ "reopened": is_reopened }));
     } else if is_reopened {
         screen.line(&format!("reopened {shown} of job {id}, and discarded its value"));
-        let found = get(client, &job.topic, job.id, Some(0)).await;
-        if found.is_ok_and(|found| matches!(bytes_in(&found, "state"), b"dead" | b"delayed")) {
-            hints.suggest("to run the job now", "job retry", &[&job.topic, id.as_bytes()], &[]);
+        let found = get(client, &job.topic, job.id, Some(0)).await.unwrap_or(Reply::Nil);
+        let groups = items(field(&found, "groups"));
+        let own = groups.iter().find(|group| bytes_in(group, "group") == DEFAULT_GROUP);
+        if own.is_some_and(|group| matches!(bytes_in(group, "state"), b"dead" | b"delayed")) {
+            let only = (groups.len() > 1).then_some(("group", DEFAULT_GROUP));
+            hints.suggest("to run the job now", "job retry", &[&job.topic, id.as_bytes()], only.as_slice());
         }
     } else {
         screen.line(&format!("{shown} of job {id} is already open; nothing was discarded"));

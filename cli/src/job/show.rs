@@ -4,9 +4,11 @@ use bytes::Bytes;
 use quorate_client::Client;
 use quorate_client::reply::Reply;
 use quorate_inspection::{
-    JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, plan_retry,
+    JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, final_outcome, plan_retry,
+    present_entries,
 };
 use quorate_protocol::limits::VALUE_MAX;
+use quorate_protocol::op::DEFAULT_GROUP;
 use serde_json::json;
 
 use super::get::{get, no_job};
@@ -136,8 +138,8 @@ async fn show_ended(
         screen.table(&properties(end.unwrap_or(newest)));
         events::print(screen, history);
         if let Some(end) = end {
-            let entries = items(field(end, "entries"));
-            print_entries(screen, entries, end);
+            let entries = present_entries(&TimedReader::new(client, DETAILS_TIME_MAX), end).await;
+            print_entries(screen, &entries, end);
             if let missing @ 1.. = number_in(end, "steps").unwrap_or(0).saturating_sub(entries.len() as u64) {
                 screen.note(&format!(
                     "{missing} of its steps were not kept, or need permission to read its dead letter"
@@ -155,9 +157,11 @@ async fn show_ended(
     }
     events::explain(hints, &args.topic, history);
     let (outcome, time) = (name_in(newest, "outcome"), cells::time(number_in(newest, "ended_at")));
+    let is_removed = outcome != "removed" && final_outcome(&args.topic, newest) == b"removed";
+    let since = if is_removed { "; it was removed later" } else { "" };
     CliError::new(
         NO_JOB,
-        format!("job {} has left the topic; its last event is `{outcome}`, at {time}", args.id),
+        format!("job {} has left the topic; its last event is `{outcome}`, at {time}{since}", args.id),
     )
 }
 
@@ -176,13 +180,20 @@ fn suggest(hints: &Hints<'_>, args: &JobId, job: &Reply, entries: &[Reply], plan
     }
     let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
     let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
-    if !is_waiting && !children::holds_unread(job) && items(field(job, "groups")).iter().any(can_run) {
+    let groups = items(field(job, "groups"));
+    let is_default = |group: &Reply| bytes_in(group, "group") == DEFAULT_GROUP;
+    let may_retry = |group: &&Reply| can_run(group) && !(is_waiting && is_default(group));
+    if !children::holds_unread(job) && groups.iter().any(|group| may_retry(&group)) {
         if children::is_parent_gone(job) {
             children::warn_of_gone_parent(hints.screen, &format!("job {id}"));
             hints.suggest("to drop it", "job remove --dead-children", &operands, &[]);
         }
-        let verb = if plan.runs_children() { "job retry --children" } else { "job retry" };
-        hints.suggest("to run it now", verb, &operands, &[]);
+        for group in groups.iter().filter(may_retry) {
+            let has_children = plan.runs_children() && is_default(group);
+            let verb = if has_children { "job retry --children" } else { "job retry" };
+            let only = (groups.len() > 1).then(|| ("group", bytes_in(group, "group")));
+            hints.suggest("to run it now", verb, &operands, only.as_slice());
+        }
     }
 }
 

@@ -51,7 +51,7 @@ fn state_of(entry: &Reply) -> String {
         (b"message", b"open") => "unread".to_owned(),
         (b"message", _) => "read".to_owned(),
         _ if number_in(entry, "closed").is_some() => "closed".to_owned(),
-        (_, state) => cells::name(state),
+        (_, state) => cells::text(state),
     }
 }
 

@@ -4,8 +4,11 @@
 //! viewer who closes the connection early still leaves a line. The line lacks the value of a
 //! signal or a message.
 
+use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
+use hyper::body::Incoming;
 use hyper::http::request::Parts;
+use quorate_protocol::limits::ENTRY_VALUE_MAX;
 
 use super::json::to_json;
 use super::names::printable;
@@ -16,6 +19,9 @@ use super::viewer::Origin;
 
 /// In `QSIGNAL topic id name value`.
 const SIGNAL_VALUE_POSITION: usize = 4;
+/// A browser may miss a response that comes before the end of its request. So a value that is
+/// somewhat too long is still read, and refused by the command.
+const BODY_BYTES_MAX: usize = 2 * ENTRY_VALUE_MAX;
 
 #[derive(Clone, Copy)]
 enum Object {
@@ -43,8 +49,9 @@ pub(super) fn permitted(query: &Query<'_>, topic: &[u8]) -> Vec<&'static str> {
     permitted.map(|(name, ..)| name).collect()
 }
 
-/// Runs the action of a request that `viewer::admit_action` has admitted.
-pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) -> Response {
+/// Runs the action of a request that `viewer::admit_action` has admitted. The body is the value of
+/// a signal.
+pub(super) async fn respond(request: &Parts, body: Incoming, origin: Origin, query: &Query<'_>) -> Response {
     let given = parameter(request, "action").unwrap_or_default();
     let action = ACTIONS.into_iter().find(|(name, ..)| given == name);
     let (Some((_, command, object)), Some(topic)) = (action, name_parameter(request, "topic")) else {
@@ -55,12 +62,20 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
     };
     let id = parameter(request, "id");
     let [group, tenant] = ["group", "tenant"].map(|name| name_parameter(request, name));
-    let signal = signal_of(request);
+    let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
+        let limit = format!("a value can have at most {ENTRY_VALUE_MAX} bytes");
+        return text(StatusCode::PAYLOAD_TOO_LARGE, limit);
+    };
+    let signal = signal_of(request, &body.to_bytes());
     let mut words = vec![command.as_bytes(), &topic];
     match (object, &id, &group, &tenant) {
         // Only numbers are passed on. The command could take any other word for one of its options.
-        (Object::Job, Some(ids), None, None) if ids.iter().all(|byte| b"0123456789,".contains(byte)) => {
+        (Object::Job, Some(ids), _, None)
+            if ids.iter().all(|byte| b"0123456789,".contains(byte))
+                && (group.is_none() || given == "retry") =>
+        {
             words.extend(ids.split(|byte| *byte == b','));
+            words.extend(group.iter().flat_map(|group| [&b"GROUP"[..], group]));
             if parameter(request, "dead_children").is_some() {
                 words.push(b"DEADCHILDREN");
             } else if parameter(request, "children").is_some() {
@@ -80,7 +95,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
         (Object::Topic, None, None, Some(tenant)) => words.extend([&b"TENANT"[..], tenant]),
         (Object::Topic, None, None, None) => {}
         _ => {
-            let help = "retry, remove and signal take ids; pause and resume may take a group or a tenant";
+            let help = "retry, remove and signal take ids; retry may take a group, and pause and resume a group or a tenant";
             return text(StatusCode::BAD_REQUEST, help);
         }
     }
@@ -96,10 +111,9 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
 }
 
 /// The name of a signal, and its value in the format of the libraries.
-fn signal_of(request: &Parts) -> Option<(Vec<u8>, Vec<u8>)> {
-    let value = parameter(request, "value")?;
-    serde_json::from_slice::<serde_json::Value>(&value).ok()?;
-    Some((name_parameter(request, "name")?, [&b"json:"[..], &value].concat()))
+fn signal_of(request: &Parts, value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    serde_json::from_slice::<serde_json::Value>(value).ok()?;
+    Some((name_parameter(request, "name")?, [&b"json:"[..], value].concat()))
 }
 
 /// Returns a word so that it cannot pass for several words, or for another line.

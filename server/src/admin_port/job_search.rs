@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::json::to_json;
 use super::names::{printable, printable_lines};
 use super::parameters::{name_parameter, parameter};
-use super::query::{Query, bytes_of, field, number_of, rows_of};
+use super::query::{Query, bytes_of, field, rows_of};
 use crate::os::clock;
 
 /// PEEK may return fewer jobs than there are. It is repeated at most this often and this long.
@@ -41,35 +41,6 @@ impl Search<'_> {
         visit: impl FnMut(&Reply),
     ) -> Result<Option<String>, Value> {
         self.run(parameter(self.request, "cursor"), count, max_body, visit).await
-    }
-
-    /// The present ids of the next jobs, for an action on all of them. A retry leaves those in
-    /// `no_redrive`, as REDRIVE does.
-    pub(super) async fn ids(&self) -> Value {
-        let (mut ids, mut has_steps) = (Vec::new(), false);
-        let (mut without_parent, mut no_redrive) = (0, Vec::new());
-        let add = |job: &Reply| {
-            let id = number_of(field(job, "id")).to_string();
-            if *field(job, "no_redrive") != Reply::Nil {
-                return no_redrive.push(id);
-            }
-            without_parent += number_of(field(job, "parent_gone"));
-            ids.push(id);
-            has_steps |= number_of(field(job, "steps")) > 0;
-        };
-        let next = self.page(4 * FETCH_MAX as usize, 0, add).await;
-        match next {
-            Ok(next) => {
-                json!({
-                    "ids": ids,
-                    "no_redrive": no_redrive,
-                    "has_steps": has_steps,
-                    "without_parent": without_parent,
-                    "next": next,
-                })
-            }
-            Err(error) => error,
-        }
     }
 
     /// Counts the oldest dead letters by the first line of their reason.
@@ -107,9 +78,7 @@ impl Search<'_> {
             let [Reply::Bulk(next), Reply::Array(jobs)] = rows_of(&reply) else {
                 return Err(to_json(&reply, 0));
             };
-            for job in
-                jobs.iter().filter(|job| reason.as_ref().is_none_or(|line| has_reason(reason_of(job), line)))
-            {
+            for job in jobs.iter().filter(|job| reason.as_ref().is_none_or(|line| failed_with(job, line))) {
                 visit(job);
                 missing = missing.saturating_sub(1);
             }
@@ -137,6 +106,10 @@ impl Search<'_> {
         let all = [("STATE", state), ("GROUP", group), ("TENANT", tenant), ("KEY", key), ("CONTAINS", text)];
         Ok(all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
     }
+}
+
+fn failed_with(job: &Reply, line: &[u8]) -> bool {
+    rows_of(field(job, "groups")).iter().any(|group| has_reason(reason_of(group), line))
 }
 
 fn reason_of(job: &Reply) -> &[u8] {

@@ -16,7 +16,7 @@ use super::open_job::OpenJob;
 use super::parameters::{name_parameter, parameter};
 use super::query::{Query, field, number_of, rows_of};
 use super::response::{Response, ok, text};
-use super::{actions, finished_jobs, tenants};
+use super::{action_scope, actions, finished_jobs, tenants};
 
 const PAGE_JOBS: usize = 25;
 
@@ -28,7 +28,7 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
     let has_full_access = node.has_full_access;
     let search = Search { query, request, topic: &topic, has_full_access };
     if request.uri.path() == "/page/job-ids" {
-        return ok("application/json", search.ids().await.to_string());
+        return ok("application/json", action_scope::describe(&search).await.to_string());
     }
     let (content, id) = (Content { has_full_access }, parameter(request, "id"));
     let open = OpenJob { query, topic: &topic, content };

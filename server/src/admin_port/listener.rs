@@ -77,7 +77,8 @@ async fn serve_http(
     history: &History,
 ) -> io::Result<()> {
     let service = service_fn(|request: hyper::Request<_>| async move {
-        Ok::<_, Infallible>(respond(&request.into_parts().0, origin, node, history).await)
+        let (request, body) = request.into_parts();
+        Ok::<_, Infallible>(respond(&request, body, origin, node, history).await)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);

@@ -6,6 +6,7 @@
 //!   and the name came from a command that this viewer may send (`query.rs`).
 //! - The port has its own thread, so handshakes and large responses delay no client.
 
+mod action_scope;
 mod actions;
 mod cluster_search;
 mod content;

@@ -1,7 +1,8 @@
 //! Describes the job that the viewer has opened: as it is now, and as its history knows it.
 
 use quorate_inspection::{
-    FailedChild, HistorySetting, JobEvents, JobOutput, awaited_lock, events_of_job, plan_retry,
+    FailedChild, HistorySetting, JobEvents, JobOutput, awaited_lock, events_of_job, final_outcome,
+    plan_retry, present_entries,
 };
 use quorate_protocol::limits::EVENT_VALUE_BYTES_MAX;
 use quorate_protocol::reply::Reply;
@@ -92,7 +93,7 @@ impl OpenJob<'_> {
         let output = JobOutput::read(&reader, self.topic, first_id, &history.events, max_bytes).await;
         Description {
             job: Value::Null,
-            past: self.past(history, is_gone),
+            past: self.past(&reader, history, is_gone).await,
             output: json!({
                 "result": self.content.job_value(&output.result),
                 "progress": self.content.job_value(&output.progress),
@@ -101,15 +102,16 @@ impl OpenJob<'_> {
     }
 
     /// The events of a job. For one that is gone, also its message from the newest end.
-    fn past(&self, found: JobEvents, is_gone: bool) -> Value {
+    async fn past(&self, reader: &TimedReader<'_>, found: JobEvents, is_gone: bool) -> Value {
         if let HistorySetting::Unknown(failure) = found.setting {
             return to_json(&Reply::Error(failure.into()), 0);
         }
         let end = found.events.iter().find(|event| *field(event, "size") != Reply::Nil).filter(|_| is_gone);
+        let entries = present_entries(reader, end.unwrap_or(&Reply::Nil)).await;
         let ended_job = end.map(|event| {
             let mut described = self.content.message(event);
             self.content.add_details(&mut described, event);
-            described["entries"] = self.content.entries(rows_of(field(event, "entries")), event);
+            described["entries"] = self.content.entries(&entries, event);
             described["steps"] = json!(number_of(field(event, "steps")));
             described
         });
@@ -118,6 +120,7 @@ impl OpenJob<'_> {
             "has_more": found.has_more,
             "is_off": found.setting == HistorySetting::Off,
             "ended_job": ended_job,
+            "final_outcome": found.events.first().filter(|_| is_gone).map(|it| printable(final_outcome(self.topic, it))),
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 25] = [
+const PAGE_FILES: [(&str, &str, &str); 28] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -43,16 +44,25 @@ const PAGE_FILES: [(&str, &str, &str); 25] = [
     ("/page/tenants.js", JAVASCRIPT, include_str!("page/tenants.js")),
     ("/page/search.js", JAVASCRIPT, include_str!("page/search.js")),
     ("/page/actions.js", JAVASCRIPT, include_str!("page/actions.js")),
+    ("/page/change.js", JAVASCRIPT, include_str!("page/change.js")),
+    ("/page/scope.js", JAVASCRIPT, include_str!("page/scope.js")),
+    ("/page/outcome.js", JAVASCRIPT, include_str!("page/outcome.js")),
     ("/page/routes.js", JAVASCRIPT, include_str!("page/routes.js")),
     ("/page/patch.js", JAVASCRIPT, include_str!("page/patch.js")),
     ("/page/view.js", JAVASCRIPT, include_str!("page/view.js")),
 ];
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, history: &History) -> Response {
+pub(super) async fn respond(
+    request: &Parts,
+    body: Incoming,
+    origin: Origin,
+    node: &Node,
+    history: &History,
+) -> Response {
     if request.method == Method::POST && request.uri.path() == "/page/action" {
         return match viewer::admit_action(&request.headers, origin, node).await {
-            Ok(caller) => actions::respond(request, origin, &Query::new(&node.shared, caller)).await,
+            Ok(caller) => actions::respond(request, body, origin, &Query::new(&node.shared, caller)).await,
             Err((status, why)) => text(status, why),
         };
     }

@@ -28,6 +28,15 @@ fn an_operator_finds_reads_and_steers_jobs() {
 }
 
 #[test]
+fn each_action_reaches_the_jobs_that_it_names() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    (cluster.shards, cluster.flags) = (4, vec!["--page-access", "full"]);
+    cluster.spawn_all();
+    browser.check("scopes", &describe(&cluster));
+}
+
+#[test]
 fn problems_come_first_among_many_topics() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan(1);

@@ -153,8 +153,11 @@ export interface JobData {
   has_full_access: boolean;
   actions: ActionName[];
   job: OpenJob | Failure | null;
-  /** The history of the open job. `ended_job` is there only if the job is gone. */
-  past: { events: JobEvent[]; has_more: boolean; is_off: boolean; ended_job: Details | null } | Failure | null;
+  /** The history of the open job. `ended_job` and `final_outcome` are there only if the job is gone. */
+  past:
+    | { events: JobEvent[]; has_more: boolean; is_off: boolean; ended_job: Details | null; final_outcome: string | null }
+    | Failure
+    | null;
   output: { result: JobValue; progress: JobValue } | null;
 }
 
@@ -223,6 +226,7 @@ export interface TopicInfo {
   dlq: string | null;
   rate?: [number, number] | null;
   maxleased?: number | null;
+  paused_tenants?: number;
   history?: [number, number];
   events?: number;
   oldest_event_at?: number | null;
@@ -252,9 +256,28 @@ export interface Tenant {
 }
 
 /** /page/job-ids. */
-export type JobIds =
-  | { ids: string[]; no_redrive: string[]; has_steps: boolean; without_parent: number; next: string | null }
-  | Failure;
+export type JobIds = JobScope | Failure;
+
+/** `group` is set if the id alone could reach other groups. */
+export interface JobTarget {
+  id: string;
+  group: string | null;
+}
+
+/** inspection/src/job_scope.rs describes these fields. */
+export interface JobScope {
+  targets: JobTarget[];
+  groups: [string, number][];
+  names_groups: boolean;
+  reaches_all_groups: boolean;
+  waiting: number;
+  without_parent: number;
+  with_parent: number;
+  may_have_children: boolean;
+  children: { open: number; failed: number } | null;
+  skipped: number;
+  next: string | null;
+}
 
 export interface Message extends Payload {
   first_id: string;

@@ -1,10 +1,12 @@
 // Shows the open job, beside a list or on its own page: its state in each group, its values and its timeline.
 
-import { actionButton, PARENT_GONE } from "./actions.js";
+import { actionButton } from "./actions.js";
+import { removalOf } from "./change.js";
 import { missingHistoryParts } from "./history.js";
 import { keyed } from "./patch.js";
 import { link } from "./routes.js";
-import { hasChildren, retryParts } from "./steps.js";
+import { PARENT_GONE } from "./scope.js";
+import { afterItsEnd, hasChildren, retryParts } from "./steps.js";
 import { mayHaveWaited, timelineParts } from "./timeline.js";
 import { payloadPart, valueParts } from "./values.js";
 import { badge, block, byId, count, element, hasFailed, line, muted, name, note, part, plural } from "./view.js";
@@ -15,6 +17,8 @@ import { remarks, roughly, show, stateBadge, timeOfDay } from "./view.js";
 /** @typedef {import("./data.d.ts").JobInGroup} JobInGroup */
 /** @typedef {import("./data.d.ts").OpenJob} OpenJob */
 /** @typedef {import("./data.d.ts").JobData} JobData */
+/** @typedef {import("./routes.js").Place} Place */
+/** @typedef {import("./scope.js").Scope} Scope */
 /** @typedef {import("./view.js").Content} Content */
 
 /** @type {Record<string, string>} */
@@ -46,10 +50,26 @@ const NOT_KEPT = "too large for the history, or your user cannot read the dead l
  */
 let last;
 
-/** @type {(job: import("./data.d.ts").Job) => boolean} */
-export const canRetry = (job) =>
-  job.no_redrive !== "unread" &&
-  job.groups.some(({ state, due_in, waits_for }) => state === "dead" || (due_in !== null && !STEP_WAITS[waits_for ?? ""]));
+/** @type {(job: import("./data.d.ts").Job) => JobInGroup[]} */
+const groupsToRetry = ({ no_redrive, groups }) =>
+  no_redrive === "unread"
+    ? []
+    : groups.filter(({ state, due_in, waits_for }) => state === "dead" || (due_in !== null && !STEP_WAITS[waits_for ?? ""]));
+
+/**
+ * Returns a button for each group that can run the job again. The list of one group has only its own.
+ * @type {(data: JobData, job: import("./data.d.ts").Job, place: Place, isExplained: boolean) => HTMLElement[]}
+ */
+export function retryButtons(data, job, { topic = "", group: only }, isExplained) {
+  const groups = groupsToRetry(job).filter(({ group }) => group === (only ?? group));
+  return groups.flatMap(({ group }) => {
+    const isPlain = group === "default" && job.groups.length === 1;
+    const subject = `job ${job.first_id}${isPlain ? "" : ` in group “${group}”`}`;
+    const label = groups.length > 1 || (job.groups.length > 1 && !only) ? `Retry in ${group}` : "Retry";
+    const scope = { topic, id: job.first_id, group, withChildren: true, isExplained };
+    return actionButton(data, label, { action: "retry", subject, ...scope });
+  });
+}
 
 /** @type {(group: JobInGroup) => string} */
 export function circumstances({ state, due_in, ttl, node, client, dlq, waits_for }) {
@@ -104,17 +124,16 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
   ];
 }
 
-/** @type {(data: JobData, job: OpenJob, target: Target) => HTMLElement[]} */
-function buttons(data, job, target) {
-  const subject = `${target.subject} with its unfinished and dead children`;
-  const family = { children: true, deadChildren: true, subject };
+/** @type {(data: JobData, job: OpenJob, place: Place, target: Target) => HTMLElement[]} */
+function buttons(data, job, place, target) {
+  const family = { withChildren: true, subject: `${target.subject} with its unfinished and dead children` };
   const isOpen = !job.inbox_closed && job.no_redrive !== "unread";
   const hasInbox = isOpen && job.groups.some(({ group }) => group === "default");
-  const isParentGone = Boolean(job.parent_gone);
+  const removal = job.groups.length > 1 ? "Remove from all groups" : "Remove";
   return [
-    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children: true, isParentGone }) : []),
+    ...retryButtons(data, job, place, true),
     ...(hasInbox ? actionButton(data, "Send message", { action: "signal", ...target, isMessage: true }) : []),
-    ...actionButton(data, "Remove", { action: "remove", ...target }),
+    ...actionButton(data, removal, { action: "remove", ...target }),
     ...(hasChildren(job, ["open", "failed"])
       ? actionButton(data, "Remove with children", { action: "remove", ...target, ...family })
       : []),
@@ -125,28 +144,32 @@ function buttons(data, job, target) {
 const lockPart = (lock) =>
   part("lock", line(badge("waiting", "waiting"), "for the lock", link({ section: "locks", row: lock }, name(lock))));
 
-/** @type {(job: OpenJob) => HTMLElement[]} */
-const presentParts = (job) => [
+/** @type {(job: OpenJob, place: Place) => HTMLElement[]} */
+const presentParts = (job, { group: only = "default" }) => [
   ...(job.parent_gone ? [part("parent gone", element("p", "notice warning", `Its parent is gone. ${PARENT_GONE}`))] : []),
   ...job.groups.map((group) => groupPart(job, group, true)),
   ...(job.awaited_lock === null ? [] : [lockPart(job.awaited_lock)]),
-  ...(canRetry(job) ? retryParts(job) : []),
+  ...(only === "default" && groupsToRetry(job).some(({ group }) => group === only) ? retryParts(job) : []),
 ];
 
-/** @type {(data: JobData) => HTMLElement[]} */
-function goneParts(data) {
+/** @type {(data: JobData, removal: Scope | undefined) => HTMLElement[]} */
+function goneParts(data, removal) {
   const past = data.past && !hasFailed(data.past) ? data.past : undefined;
   const [newest] = past?.events ?? [];
   /** @type {(...text: Content[]) => HTMLElement} */
   const why = (...text) =>
     part("why", data.job && hasFailed(data.job) ? note(`Not available: ${data.job.error}.`) : line(...text));
-  if (past?.ended_job && newest) {
-    return [why(stateBadge(newest.outcome), "This job has left the topic. The details below are from the history.")];
+  const outcome = removal ? "removed" : past?.final_outcome;
+  const state = outcome ? [stateBadge(outcome)] : [];
+  if (past?.ended_job) {
+    const isLetterGone = !removal && newest?.outcome === "dead" && outcome === "removed";
+    const cause = isLetterGone ? ["Its dead letter was removed, has expired, or went to a consumer of the DLQ."] : [];
+    return [why(...state, "This job has left the topic.", ...cause, "The details below are from the history.")];
   }
   if (last) {
     const { job } = last;
     const groups = job.groups.map((group) => groupPart(job, group, false));
-    return [why("This job has left the topic. Its last known state is below."), ...groups];
+    return [why(...state, "This job has left the topic. Its last known state is below."), ...groups];
   }
   if (data.output?.result && !hasFailed(data.output.result)) return [why("This job has left the topic, with a result.")];
   const cause =
@@ -156,11 +179,12 @@ function goneParts(data) {
 
 /**
  * `target` is missing if the job is gone.
- * @type {(data: JobData, topic: string, target: Target | undefined) => HTMLElement}
+ * @type {(data: JobData, topic: string, target: Target | undefined, removal: Scope | undefined) => HTMLElement}
  */
-function columns(data, topic, target) {
+function columns(data, topic, target, removal) {
   const past = data.past && !hasFailed(data.past) ? data.past : undefined;
-  const job = past?.ended_job ?? last?.job;
+  const known = past?.ended_job ?? last?.job;
+  const job = known && !target ? afterItsEnd(known, !past?.ended_job, Boolean(removal?.withChildren)) : known;
   const publishedAt = past?.events.at(-1)?.published_at ?? last?.publishedAt ?? null;
   const isResultMissing = !target && past?.events[0]?.outcome === "done" && !data.output?.result;
   const values = [
@@ -173,7 +197,7 @@ function columns(data, topic, target) {
   return keyed("columns", element("div", "columns", element("div", "", ...values), element("div", "", ...timeline)));
 }
 
-/** @type {(data: JobData, place: import("./routes.js").Place) => void} */
+/** @type {(data: JobData, place: Place) => void} */
 export function showJob(data, place) {
   const { topic = "" } = place;
   const id = place.job || place.id;
@@ -192,9 +216,10 @@ export function showJob(data, place) {
     "div",
     "bar",
     element("h3", "", `Job ${firstId}`, ...(place.job && known?.name ? [" · ", element("bdi", "", known.name)] : [])),
-    ...(job ? buttons(data, job, target) : []),
+    ...(job ? buttons(data, job, place, target) : []),
     ...(place.job ? [] : [link({ topic, job: firstId }, "Full page"), link({ ...place, id: undefined }, "Close")]),
   );
-  const state = job ? presentParts(job) : goneParts(data);
-  show("job", keyed(key, element("div", "", title, ...state, columns(data, topic, job && target))));
+  const removal = removalOf(topic, firstId);
+  const state = job ? presentParts(job, place) : goneParts(data, removal);
+  show("job", keyed(key, element("div", "", title, ...state, columns(data, topic, job && target, removal))));
 }

@@ -31,18 +31,19 @@ export function link(place, ...children) {
 /** The error of a request that may or may not have reached the node. */
 export class NoAnswer extends Error {}
 
-/** @type {(method: string, route: string, values: Record<string, string | undefined>) => Promise<unknown>} */
-export async function request(method, route, values) {
+/** @type {(method: string, route: string, values: Record<string, string | undefined>, body?: string) => Promise<unknown>} */
+export async function request(method, route, values, body) {
   // Unlike a relative URL, this one cannot contain a password, which `fetch` would refuse.
   const url = new URL(`page/${route}?${parameters(values)}`, location.origin + location.pathname);
   const noAnswer = () => Promise.reject(new NoAnswer("This node does not answer; open the status page of another node"));
   const response = await fetch(url, {
     method,
+    body,
     // viewer.rs needs this header, and the header Origin, which the policy of the page may hide.
     headers: { "Quorate-Page": "1" },
     referrerPolicy: "same-origin",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch(noAnswer);
-  if (!response.ok) throw new Error(`This node replied: ${(await response.text()).trim()}`);
+  if (!response.ok) throw new Error(`This node replied: ${(await response.text()).trim() || response.statusText}`);
   return response.json().catch(noAnswer);
 }

@@ -69,7 +69,7 @@ function showReasons({ reasons }, place) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 export function showSearch(data, place) {
-  const { topic, state, group, tenant, key, contains, reason, since, until } = place;
+  const { topic = "", state, group, tenant, key, contains, reason, since, until } = place;
   for (const field of ["key", "contains"]) inputOf(field).hidden = !data.has_full_access;
   for (const field of ["outcome", ...TIME_FIELDS]) inputOf(field).hidden = state !== "finished";
   const everywhere = link({ search: "1", tenant, key, contains, since, until }, "Search everywhere");
@@ -81,7 +81,7 @@ export function showSearch(data, place) {
     "search-actions",
     line(...only, ...(isSearch(place) ? [link({ topic, state, group }, "Clear")] : [])),
     ...(tenant || key || contains ? [everywhere] : []),
-    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, children: true }) : []),
+    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, withChildren: true }) : []),
     ...(hasHits ? actionButton(data, "Remove all", { action: "remove", ...all }) : []),
   );
   showReasons(data, place);

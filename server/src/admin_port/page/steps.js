@@ -1,4 +1,4 @@
-// Says what a retry or a removal of the open job will do with its children.
+// Says what a retry or a removal of the open job does with its children.
 
 import { link } from "./routes.js";
 import { badge, element, hasFailed, line, muted, name, part } from "./view.js";
@@ -7,6 +7,21 @@ import { badge, element, hasFailed, line, muted, name, part } from "./view.js";
 export function hasChildren({ entries }, states) {
   if (!entries || hasFailed(entries)) return false;
   return entries.earlier > 0 || entries.rows.some(({ kind, state }) => kind === "child" && states.includes(state));
+}
+
+/**
+ * Returns a job that is gone, with no entry that it still awaits. `isOutdated` is set if the entries are the last
+ * ones that the page saw. In those of an event, the node has already brought the children up to date.
+ * @type {(job: import("./data.d.ts").Details, isOutdated: boolean, wasRemovedWithChildren: boolean) => typeof job}
+ */
+export function afterItsEnd(job, isOutdated, wasRemovedWithChildren) {
+  if (!job.entries || hasFailed(job.entries)) return job;
+  const rows = job.entries.rows.map((entry) => {
+    if (entry.kind === "message" || !["open", "was open", "removed or done"].includes(entry.state)) return entry;
+    const state = entry.kind === "child" && wasRemovedWithChildren ? "removed" : isOutdated ? "was open" : entry.state;
+    return { ...entry, state, awaited: /** @type {const} */ (0), due_in: null };
+  });
+  return { ...job, entries: { ...job.entries, rows } };
 }
 
 /** @type {(job: import("./data.d.ts").OpenJob) => HTMLElement[]} */

@@ -33,13 +33,17 @@ export function showTenants(data, { topic, state, group }) {
   const isOnlyGroup = tenants.group === "default" && data.info && !hasFailed(data.info) && data.info.groups.length < 2;
   show("tenants-title", "Tenants ", muted(isOnlyGroup ? "" : `in group ${tenants.group}`));
   const more = tenants.dead_of_oldest === null ? "" : "+";
+  const groups = data.info && !hasFailed(data.info) ? data.info.groups : [];
+  // The table counts the jobs of one group, but a tenant has one pause for all.
+  const reach = isOnlyGroup ? "" : " in all groups";
+  const paused = groups.filter((it) => it.paused).map((it) => `The group “${it.group}” stays paused.`);
   const rows = tenants.rows.map((row) => {
     const { tenant, held_by: hold } = row;
-    const own = { topic, tenant, subject: `tenant “${tenant}”` };
+    const own = { topic, tenant, subject: `tenant “${tenant}”${reach}` };
     const button =
       hold === "pause"
-        ? actionButton(data, "Resume", { action: "resume", ...own })
-        : actionButton(data, "Pause", { action: "pause", ...own });
+        ? actionButton(data, `Resume${reach}`, { action: "resume", ...own, remark: paused.join(" ") })
+        : actionButton(data, `Pause${reach}`, { action: "pause", ...own });
     const counts = /** @type {const} */ (["ready", "leased", "delayed"]).map((state) =>
       link({ topic, state, group, tenant }, amount(row[state])),
     );

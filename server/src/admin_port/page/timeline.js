@@ -37,7 +37,7 @@ function stateOf(entry) {
   if (entry.has_failed) return ["bad", "failed"];
   if (entry.awaited) return ["waiting", "awaited"];
   if (kind === "message") return state === "open" ? ["warning", "unread"] : ["unknown", "read"];
-  if (!isWait(entry) || state === "open") return [stateTone(state), state];
+  if (!isWait(entry) || state.endsWith("open")) return [stateTone(state), state];
   if (entry.closed) return ["waiting", "closed"];
   if (kind === "sleep") return ["waiting", "slept"];
   return ["waiting", state === "timeout" || entry.value === "timeout:" ? "timed out" : "received"];

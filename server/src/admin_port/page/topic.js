@@ -3,7 +3,7 @@
 import { actionButton } from "./actions.js";
 import { finishedTable } from "./finished.js";
 import { showHistory, showRunTimes } from "./history.js";
-import { canRetry, circumstances, showJob } from "./job.js";
+import { circumstances, retryButtons, showJob } from "./job.js";
 import { keyed } from "./patch.js";
 import { fragment, link } from "./routes.js";
 import { isSearch, searchOf, showSearch } from "./search.js";
@@ -30,7 +30,8 @@ function showGroups(data, { topic, state }) {
     return show("groups", note(`Not available: ${info.error}.`));
   }
   const groups = info?.groups ?? [];
-  const whole = { topic, subject: `topic “${topic}”` };
+  const whole = { topic, subject: `topic “${topic}”${groups.length > 1 ? " with all its groups" : ""}` };
+  const remark = info?.paused_tenants ? "Its paused tenants stay paused." : undefined;
   const limits = [
     info?.rate && `${plural(info.rate[0], "job")} in ${exactly(info.rate[1])}`,
     info?.maxleased && `${count(info.maxleased)} at a time`,
@@ -39,7 +40,7 @@ function showGroups(data, { topic, state }) {
     "topic-actions",
     muted(limits.length > 0 ? `Each group gets at most ${limits.join(", and ")}.` : ""),
     ...(info && groups.every((group) => group.paused)
-      ? actionButton(data, "Resume topic", { action: "resume", ...whole })
+      ? actionButton(data, "Resume topic", { action: "resume", ...whole, remark })
       : actionButton(data, "Pause topic", { action: "pause", ...whole })),
   );
   const unknown = "This topic is unknown: it has no jobs, settings or consumers. Check its name.";
@@ -48,7 +49,7 @@ function showGroups(data, { topic, state }) {
   const rows = groups.map((group) => {
     const own = { topic, group: group.group, subject: `group “${group.group}”` };
     const button = group.paused
-      ? actionButton(data, "Resume", { action: "resume", ...own })
+      ? actionButton(data, "Resume", { action: "resume", ...own, remark })
       : actionButton(data, "Pause", { action: "pause", ...own });
     const place = { topic, state, group: groups.length > 1 && !data.stats?.is_dlq ? group.group : undefined };
     const title = line(place.group ? link(place, name(group.group)) : name(group.group), ...holdBadge(group));
@@ -111,10 +112,7 @@ function jobTable(data, place, jobs) {
       preview(job.body?.is_binary ? "" : job.body?.text),
       muted(remarks.filter(Boolean).join(" · ")),
     );
-    // The present id names only this dead letter, and not those of the other groups.
-    const retry = { topic: place.topic, id: place.group ? job.id : job.first_id, subject: `job ${job.first_id}` };
-    const options = { children: true, isParentGone: Boolean(job.parent_gone) };
-    const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry, ...options }) : [];
+    const buttons = retryButtons(data, job, place, false);
     const labels = columns.map((field) => {
       const value = job[field];
       return value === null ? "" : link({ ...searchOf(place), [field]: value }, name(value));
@@ -154,6 +152,7 @@ function showPage(data, place) {
 
 /** @type {(data: TopicData, given: Place) => void} */
 export function showTopic(data, given) {
+  if (!given.state && data.stats?.is_dlq) return location.replace(fragment({ ...given, state: "dead" }));
   const place = { ...given, state: given.state || "ready" };
   showGroups(data, place);
   showTenants(data, place);

@@ -7,6 +7,7 @@ import { readFinishedJobs } from "./finished.js";
 import { answerQuestions } from "./history.js";
 import { steerJobs } from "./jobs.js";
 import { browser, MARKUP, open, rowOf, sees, until, visit } from "./pages.js";
+import { checkScopes } from "./scopes.js";
 import { Client, repeat, times } from "./support.js";
 
 const [scenario, description] = process.argv.slice(2);
@@ -191,6 +192,7 @@ try {
   const ofOneNode = {
     attention: findProblems,
     jobs: steerJobs,
+    scopes: checkScopes,
     history: answerQuestions,
     finished: readFinishedJobs,
   };

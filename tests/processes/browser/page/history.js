@@ -91,7 +91,7 @@ async function oneRetryRevivesPipelines(page, client) {
   await press(page, `Retry: job ${parent}`);
   await sees(page, "#outcome", "In total, 3 jobs");
   assert.match(await answer(page, "Remove with children", true), /unfinished and dead children/);
-  await sees(page, "#outcome", "was removed. In total, 3 jobs");
+  await sees(page, "#outcome", `was removed from “${ORDERS}”. In total, 3 jobs`);
   await sees(page, "#job", "are from the history");
 
   for (let order = 0; order < 30; order++) await deadPipeline(client, `order ${order} has no label`, "label");
@@ -103,7 +103,7 @@ async function oneRetryRevivesPipelines(page, client) {
   await sees(page, "#search-actions", "only the reason");
   await inspect(page, "dead");
   assert.match(await answer(page, "Retry all", true), /^Retry 30 dead jobs.*failed children run again/);
-  await sees(page, "#outcome", "Retried 60 jobs, including children");
+  await sees(page, "#outcome", /Retried 30 of 30 jobs.*In total, 60 jobs changed/);
 }
 
 async function aSearchSaysThatItHasStopped(page, client) {
