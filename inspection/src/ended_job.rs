@@ -15,7 +15,8 @@ const GONE: &[u8] = b"removed or done";
 /// The state of an open child that was not looked up, and of an open wait.
 const UNKNOWN: &[u8] = b"was open";
 
-/// Takes the newest event of a job that has left `topic`. If its dead letter is gone, it was removed.
+/// Takes the newest event of a job that has left `topic`. If its dead letter is gone too, it
+/// counts as removed.
 #[must_use]
 pub fn final_outcome<'a>(topic: &[u8], newest: &'a Reply) -> &'a [u8] {
     match bytes_in(newest, "outcome") {

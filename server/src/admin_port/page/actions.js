@@ -6,8 +6,8 @@ import { keyed } from "./patch.js";
 import { element } from "./view.js";
 
 /**
- * `subject` names the job, group, tenant or topic in a sentence. `name` is that of a signal or a sleep.
- * `remark` follows the report of a pause or its end.
+ * `subject` names the job, group, tenant or topic in a sentence. `name` is that of a signal or a
+ * sleep. `remark` follows the report of a pause or its end.
  * @typedef {{ topic: string, id: string, subject: string }} Target
  * @typedef {Target & { action: "signal", name?: string, isSleep?: boolean, isMessage?: boolean }} Signal
  * @typedef {{ action: "pause" | "resume", subject: string, topic?: string, group?: string, tenant?: string,
@@ -18,7 +18,8 @@ import { element } from "./view.js";
  */
 
 /**
- * The IDs of messages without a reply. The viewer can send such a message again, and the job gets it once.
+ * The IDs of messages without a reply. The viewer can send such a message again, and the job gets
+ * it once.
  * @type {Map<string, string>}
  */
 const unconfirmedMessages = new Map();

@@ -1,7 +1,7 @@
 // Retries or removes the jobs of a scope.
 //
-// Invariant: only the jobs that the question has counted change. So a job that dies again does not keep the
-// action running.
+// Invariant: only the jobs that the question has counted change. So a job that dies again does not
+// keep the action running.
 
 import { post } from "./outcome.js";
 import { findScope, placeOf, questionOf, remarksOf, targetKey } from "./scope.js";

@@ -57,7 +57,7 @@ const groupsToRetry = ({ no_redrive, groups }) =>
     : groups.filter(({ state, due_in, waits_for }) => state === "dead" || (due_in !== null && !STEP_WAITS[waits_for ?? ""]));
 
 /**
- * Returns a button for each group that can run the job again. The list of one group has only its own.
+ * Returns a button for each group that can run the job again; in one group's list, only its own.
  * @type {(data: JobData, job: import("./data.d.ts").Job, place: Place, isExplained: boolean) => HTMLElement[]}
  */
 export function retryButtons(data, job, { topic = "", group: only }, isExplained) {

@@ -11,8 +11,8 @@ const UNKNOWN = "The outcome is unknown; check the state before you try again";
 const TONES_WORST_FIRST = ["bad", "warning", "unknown", "good"];
 
 /**
- * The message of each action that runs, or has ended since the last one began. So the progress of one
- * action cannot replace the error of another.
+ * The message of each action that runs, or has ended since the last one began. So the progress of
+ * one action cannot replace the error of another.
  * @type {Map<string, Outcome>}
  */
 const messages = new Map();

@@ -1,12 +1,12 @@
-// Asks the node which jobs a retry or a removal reaches, and puts this scope into words. The question, the
-// requests and the report of the action all come from it.
+// Asks the node which jobs a retry or a removal reaches, and puts this scope into words. The
+// question, the requests and the report of the action all come from it.
 
 import { request } from "./routes.js";
 import { count, hasFailed, plural } from "./view.js";
 
 /**
- * The action on the job `id`, or on all hits of `search`. `group` limits the retry of one job. `isExplained`
- * is set if the page already shows what happens to the children.
+ * The action on the job `id`, or on all hits of `search`. `group` limits the retry of one job.
+ * `isExplained` is set if the page already shows what happens to the children.
  * @typedef {{ action: "retry" | "remove", topic: string, id?: string, group?: string,
  *   search?: import("./routes.js").Place, withChildren?: boolean, isExplained?: boolean }} Change
  * @typedef {Change & Omit<import("./data.d.ts").JobScope, "next">} Scope

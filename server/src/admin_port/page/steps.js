@@ -10,8 +10,9 @@ export function hasChildren({ entries }, states) {
 }
 
 /**
- * Returns a job that is gone, with no entry that it still awaits. `isOutdated` is set if the entries are the last
- * ones that the page saw. In those of an event, the node has already brought the children up to date.
+ * Returns a job that is gone, with no entry that it still awaits. `isOutdated` is set if the
+ * entries are the last ones that the page saw. In those of an event, the node has already brought
+ * the children up to date.
  * @type {(job: import("./data.d.ts").Details, isOutdated: boolean, wasRemovedWithChildren: boolean) => typeof job}
  */
 export function afterItsEnd(job, isOutdated, wasRemovedWithChildren) {

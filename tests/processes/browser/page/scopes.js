@@ -1,4 +1,5 @@
-// Each action with several groups, with children, and on several shards. Commands check what it has reached.
+// Each action with several groups, with children, and on several shards. Commands check what it has
+// reached.
 
 import assert from "node:assert/strict";
 import { answer, follow, inspect, lists, open, press, sees, until, visit } from "./pages.js";
@@ -42,6 +43,8 @@ async function oneJobIsRetriedInOneGroup(page, client, tag) {
     const [id] = await jobsIn(client, topic, { billing: "dead", audit: "dead", mail: "delayed" });
     await show(page, { topic, ...place(id) });
     await sees(page, "#topic-name", topic);
+    await page.locator(button).waitFor();
+    if (name === "whole") await inspect(page, "groups");
     await page.click(button);
     await sees(page, "#outcome", `Job ${id} in the group “billing” of “${topic}” is ready again.`);
     await expectStates(client, topic, [id], { billing: "ready", audit: "dead", mail: "delayed" });
@@ -121,6 +124,7 @@ async function pausesNameTheirGroups(page, client, tag) {
   await press(page, "Pause in all groups: tenant “acme”");
   await sees(page, "#outcome", "The tenant “acme” in all groups is paused.");
   assert.deepEqual(await waits(), ["tenant_pause", "tenant_pause"]);
+  await inspect(page, "tenant-pause");
   await press(page, "Pause topic");
   await sees(page, "#outcome", "with all its groups is paused");
   assert.deepEqual(await waits(), ["pause", "pause"]);
