@@ -1,21 +1,39 @@
 //! Formats names, texts, numbers and durations for tables.
 
 use quorate_client::reply::Reply;
-use quorate_inspection::is_printable;
+use quorate_inspection::with_byte_escapes;
 use quorate_protocol::backup::format_utc;
+use quorate_protocol::user_text::split_escape;
 
 use crate::fields::field;
 
 /// Returns a name as it can be typed at the prompt. The result has no character that a terminal
-/// would interpret or hide, and different names have different results.
+/// would interpret, and different names have different results.
 pub(crate) fn name(name: &[u8]) -> String {
-    let text = escaped(name, &['"', '\\']);
-    if text.is_empty() || text.contains(['\\', ' ', '\'']) { format!("\"{text}\"") } else { text }
+    in_single_quotes(name).unwrap_or_else(|| word(name))
 }
 
 /// Like `name`, for a name in a sentence.
 pub(crate) fn quoted(name: &[u8]) -> String {
-    format!("\"{}\"", escaped(name, &['"', '\\']))
+    in_single_quotes(name).unwrap_or_else(|| in_double_quotes(name))
+}
+
+/// Like `name`, for output that scripts read: it has only double quotes.
+pub(crate) fn word(name: &[u8]) -> String {
+    let text = with_byte_escapes(name, &['"', '\\']);
+    let needs_quotes = |character: char| character.is_whitespace() || matches!(character, '\\' | '\'');
+    if text.is_empty() || text.contains(needs_quotes) { format!("\"{text}\"") } else { text }
+}
+
+pub(crate) fn in_double_quotes(bytes: &[u8]) -> String {
+    format!("\"{}\"", with_byte_escapes(bytes, &['"', '\\']))
+}
+
+/// Double quotes would double the backslash of a name such as `CORP\nancy`.
+fn in_single_quotes(name: &[u8]) -> Option<String> {
+    let text = text(name);
+    let is_plain = text.as_bytes() == name && !text.contains(['"', '\'']) && !text.ends_with('\\');
+    (is_plain && text.contains('\\')).then(|| format!("'{text}'"))
 }
 
 /// Returns a field of a map as a name, or a dash.
@@ -25,32 +43,23 @@ pub(crate) fn name_in(map: &Reply, field_name: &str) -> String {
 
 /// Returns any bytes as one harmless line. Quotes and backslashes stay, so that JSON is readable.
 pub(crate) fn text(bytes: &[u8]) -> String {
-    escaped(bytes, &[])
+    with_byte_escapes(bytes, &[])
 }
 
-/// Returns at most `characters` of `text(bytes)`.
+/// Returns at most `characters` of `text(bytes)`, with a space for each tab and line break.
 pub(crate) fn start(bytes: &[u8], characters: usize) -> String {
-    match text(bytes) {
-        text if text.is_empty() => "-".to_owned(),
-        text if text.chars().count() <= characters => text,
-        text => text.chars().take(characters - 1).chain(['…']).collect(),
+    let is_break = |byte: &u8| b"\t\r\n".contains(byte);
+    let lines = Vec::from_iter(bytes.split(is_break).filter(|line| !line.is_empty()));
+    let text = text(&lines.join(&b' '));
+    if text.chars().count() <= characters {
+        return if text.is_empty() { "-".to_owned() } else { text };
     }
-}
-
-fn escaped(bytes: &[u8], special: &[char]) -> String {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                _ if special.contains(&character) => text.extend(['\\', character]),
-                _ if is_printable(character) => text.push(character),
-                _ => text += &hex(character.to_string().as_bytes()),
-            }
-        }
-        text += &hex(chunk.invalid());
-    }
-    text
+    let start = String::from_iter(text.chars().take(characters - 1));
+    // A search would not find half an escape.
+    let is_divided = |at: &usize| {
+        split_escape(&text.as_bytes()[*at..]).is_some_and(|(_, rest)| text.len() - rest.len() > start.len())
+    };
+    format!("{}…", &start[..start.rfind('\\').filter(is_divided).unwrap_or(start.len())])
 }
 
 pub(crate) fn number(number: Option<u64>) -> String {

@@ -64,7 +64,7 @@ fn print_change(screen: &Screen, key: &Bytes, value: Option<&Bytes>) {
     match value {
         _ if screen.is_json() => screen.value(&json!({ "key": as_json(key), "value": value.map(as_json) })),
         Some(value) => screen.line(&format!("set {}", key_line(key, value))),
-        None => screen.line(&format!("del {}", cells::name(key))),
+        None => screen.line(&format!("del {}", cells::word(key))),
     }
 }
 
@@ -84,5 +84,5 @@ fn key_line(key: &[u8], value: &[u8]) -> String {
     let text = cells::text(value);
     let is_plain =
         text.as_bytes() == value && !text.is_empty() && text.trim() == text && !text.starts_with('"');
-    format!("{} {}", cells::name(key), if is_plain { text } else { cells::quoted(value) })
+    format!("{} {}", cells::word(key), if is_plain { text } else { cells::in_double_quotes(value) })
 }

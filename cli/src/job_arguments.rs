@@ -103,7 +103,7 @@ pub(crate) struct JobFilter {
     /// Only the jobs with this KEY.
     #[arg(long, value_parser = word())]
     pub(crate) key: Option<Bytes>,
-    /// Only the jobs with this text in their body or reason, ignoring ASCII case.
+    /// Only the jobs with this text in their body or reason, ignoring case.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
     /// Only the jobs whose reason has exactly this first line. In it, `<id>` stands for any id.
@@ -126,7 +126,7 @@ pub(crate) struct JobSearch {
     /// Only the jobs with this KEY.
     #[arg(long, value_parser = word())]
     pub(crate) key: Option<Bytes>,
-    /// Only the jobs with this text in their body or reason, ignoring ASCII case.
+    /// Only the jobs with this text in their body or reason, ignoring case.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
     /// Only the jobs in this state; from `done` on, those with such an event.

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
+use quorate_inspection::readable_error;
 use quorate_protocol::line;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
@@ -123,9 +124,9 @@ impl Screen {
             }
             let _ = writeln!(io::stderr(), "{}", json!({ "error": error }));
         } else if let Some(line) = line {
-            self.note(&format!("{error} (line {line})"));
+            self.note(&format!("{} (line {line})", readable_error(&error.to_string())));
         } else {
-            self.note(&error.to_string());
+            self.note(&readable_error(&error.to_string()));
         }
         ExitCode::from(error.exit)
     }

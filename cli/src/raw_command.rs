@@ -13,6 +13,7 @@ use quorate_protocol::reply::Reply;
 use quorate_security::Login;
 use tokio::time::timeout;
 
+use crate::cells;
 use crate::connection::{Cluster, NODE_TIMEOUT};
 use crate::ctrl_c::CtrlC;
 use crate::error::{CliError, INTERRUPTED, NOT_DONE, REFUSED};
@@ -155,7 +156,7 @@ async fn redrive_hint(client: &Client, topic: Bytes) -> Option<String> {
         info => bytes_in(&info, "dlq").to_vec(),
     };
     let count = number_in(&info(dlq.clone().into()).await?, "messages").filter(|count| *count > 0)?;
-    let dlq = String::from_utf8_lossy(&dlq).escape_debug().to_string();
+    let dlq = cells::name(&dlq);
     Some(format!("REDRIVE takes the dead-letter queue, and {dlq} holds {count}; use REDRIVE {dlq}"))
 }
 

@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use quorate_inspection::is_printable;
+use quorate_inspection::shown_characters;
 
 pub(crate) fn word() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
@@ -21,7 +21,7 @@ pub(crate) fn quoted(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.,:/".contains(byte);
     match str::from_utf8(word) {
         Ok(text) if !text.is_empty() && word.iter().all(is_plain) => text.to_owned(),
-        Ok(text) if text.chars().all(|c| c != '\\' && is_printable(c)) => {
+        Ok(text) if shown_characters(text).all(|(_, character, is_shown)| is_shown && character != '\\') => {
             format!("'{}'", text.replace('\'', r"'\''"))
         }
         _ => {

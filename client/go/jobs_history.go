@@ -88,7 +88,7 @@ type HistoryFilter struct {
 	Job               int64 // An id that Publish has returned.
 	Name, Tenant, Key string
 	Outcome           Outcome
-	// Contains is a text in the body, the reason or the result. The case of ASCII letters does not matter.
+	// Contains is a text in the body, the reason or the result. Case does not matter.
 	Contains string
 	// An event matches if its EndedAt is at or after Since, and before Until.
 	Since, Until time.Time

@@ -93,7 +93,7 @@ type JobFilter struct {
 	Group  string
 	Tenant string
 	Key    string
-	// Contains is a text in the body or the reason. The case of ASCII letters does not matter.
+	// Contains is a text in the body or the reason. Case does not matter.
 	Contains string
 }
 

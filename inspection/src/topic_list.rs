@@ -8,10 +8,17 @@ use quorate_protocol::op::DEAD_LETTERS;
 use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::Failure;
 use quorate_protocol::rights::offered_patterns;
+use quorate_protocol::user_text::unescaped;
 
 use super::reader::{Reader, bytes_in, page, words};
 
 const TOPICS_MAX: usize = 1000;
+
+/// Returns the pattern that matches only this name.
+#[must_use]
+pub fn as_pattern(name: &[u8]) -> Vec<u8> {
+    name.iter().flat_map(|byte| b"*?[\\".contains(byte).then_some(b'\\').into_iter().chain([*byte])).collect()
+}
 
 #[derive(Default)]
 pub(super) struct TopicList {
@@ -21,8 +28,17 @@ pub(super) struct TopicList {
 }
 
 impl TopicList {
-    /// Lists the topics that match the pattern, and that the user may read.
+    /// Lists the topics that match the pattern, and that the user may read. If there is none, the
+    /// pattern may be the name of a topic, such as `App\Mail` or `mail[eu]`.
     pub(super) async fn read(reader: &impl Reader, pattern: &[u8]) -> Result<Self, Failure> {
+        let (list, as_name) = (Self::matching(reader, pattern).await?, as_pattern(&unescaped(pattern)));
+        if !list.names.is_empty() || list.has_more || as_name == pattern {
+            return Ok(list);
+        }
+        Ok(Self::matching(reader, &as_name).await.unwrap_or(list))
+    }
+
+    async fn matching(reader: &impl Reader, pattern: &[u8]) -> Result<Self, Failure> {
         let mut list = Self::default();
         match list.add(reader, pattern, pattern).await {
             Ok(()) if pattern.ends_with(b"*") => {}

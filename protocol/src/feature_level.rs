@@ -195,6 +195,9 @@ pub enum LevelChange {
     BackupsBlanked,
     /// A transaction that writes is strict if it has a command or an option that Redis lacks.
     OwnTransactionsStrict,
+    /// CONTAINS ignores case in all alphabets, the kind and amount of white space, and invisible
+    /// characters. Its text may have escapes.
+    ShownTextFound,
     /// The commands GETPREFIX and RATELIMIT.
     PrefixesAndRateLimits,
     /// FETCH and SUB have the option ISOLATE, EXTEND has ALONE and SHARED, and a delivery with FULL
@@ -292,6 +295,7 @@ impl LevelChange {
             | Self::KeysUnlimited
             | Self::DowntimeCounted
             | Self::BackupsBlanked
+            | Self::ShownTextFound
             | Self::PrefixesAndRateLimits
             | Self::SuspectsRunAlone
             | Self::StopsExcused

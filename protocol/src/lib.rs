@@ -46,5 +46,6 @@ pub mod snapshot_messages;
 pub mod spread;
 mod telnet;
 pub mod tracked_push;
+pub mod user_text;
 pub mod wire;
 mod work;

@@ -1,6 +1,10 @@
 //! Tests who may see names and act on the admin port, and the metrics of topics.
 //! tests/processes/browser/status_page.rs tests the page itself.
 
+mod logins;
+mod proxy;
+mod shown_text;
+
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -383,7 +387,7 @@ fn only_the_page_itself_can_act_and_each_action_is_logged() {
         assert_eq!(json_of(&act(&cluster, "action=resume&topic=t", &own)), "OK");
     }
     assert_eq!(json_of(&act(&cluster, "action=pause&topic=a%0A%1B%22+b%FF&group=default", &own)), "OK");
-    assert_eq!(actions_until(&cluster, r#"QPAUSE "a\n\u{1b}\" b\xff" GROUP default"#).len(), 112);
+    assert_eq!(actions_until(&cluster, r#"QPAUSE "a\u{a}\u{1b}\" b\xff" GROUP default"#).len(), 112);
 }
 
 #[test]

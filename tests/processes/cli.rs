@@ -17,6 +17,7 @@ mod node_limits;
 mod problems;
 mod readiness;
 mod show;
+mod shown_text;
 mod spread;
 mod terminal;
 mod transactions;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_inspection::{Found, Hit, STATES, Search, first_line};
+use quorate_inspection::{Found, Hit, NOT_IN_HISTORY, STATES, Search, first_line};
 use serde_json::{Value, json};
 
 use super::children::parent_cell;
@@ -138,6 +138,9 @@ fn suggest_next_page(hints: &Hints<'_>, args: &JobSearch, cursor: &Bytes) {
 }
 
 fn note_limits(screen: &Screen, found: &Found) {
+    if found.has_searched_history {
+        screen.note(NOT_IN_HISTORY);
+    }
     if found.has_more_topics {
         screen.note(&format!("the search covered only {} topics; give a narrower pattern", found.topics));
     }
@@ -180,6 +183,7 @@ fn to_json(found: &Found) -> Value {
         "cursor": next_cursor(found).as_ref().map(name),
         "topics": found.topics,
         "unfinished": Vec::from_iter(unfinished),
+        "not_searched": found.has_searched_history.then_some(NOT_IN_HISTORY),
         "without_history": Vec::from_iter(found.without_history.iter().map(name)),
     })
 }

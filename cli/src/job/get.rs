@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_inspection::shown_as;
 
 use crate::cells;
 use crate::error::{CliError, NO_JOB};
@@ -21,14 +22,16 @@ pub(super) async fn get(
 
 /// Returns the first id of the job that has this name, or that had it last.
 pub(super) async fn id_of_name(client: &Client, topic: &Bytes, name: &Bytes) -> Result<u64, CliError> {
-    if let Some(id) = number(&client.call(["QFIND".into(), topic.clone(), name.clone()]).await?) {
-        return Ok(id);
-    }
-    let mut events =
-        Pages::new(client, "QHISTORY", topic).option("NAME", Some(name)).option("MAXBODY", Some(b"0"));
-    while let Some(page) = events.next(1).await? {
-        if let Some(id) = page.first().and_then(|event| number_in(event, "first_id")) {
+    for name in [name.clone()].into_iter().chain(shown_as(name, false)) {
+        if let Some(id) = number(&client.call(["QFIND".into(), topic.clone(), name.clone()]).await?) {
             return Ok(id);
+        }
+        let mut events =
+            Pages::new(client, "QHISTORY", topic).option("NAME", Some(&name)).option("MAXBODY", Some(b"0"));
+        while let Some(page) = events.next(1).await? {
+            if let Some(id) = page.first().and_then(|event| number_in(event, "first_id")) {
+                return Ok(id);
+            }
         }
     }
     let usual = "only a history keeps a name long after its job has finished; see `quorate job find`";

@@ -76,12 +76,15 @@ pub(super) async fn run(
 
 /// Returns the jobs, and the cursor of the next ones.
 async fn read(client: &Client, args: &JobList) -> Result<(Vec<Reply>, Option<Bytes>), Error> {
-    let (mut jobs, mut search) = (Vec::new(), Search::new(client, &args.topic, &args.filter, BODY_BYTES_MAX));
-    search.pages.cursor = args.cursor.clone().or(search.pages.cursor);
+    let (mut jobs, mut search) =
+        (Vec::new(), Search::for_list(client, &args.topic, &args.filter, BODY_BYTES_MAX));
+    if let Some(cursor) = &args.cursor {
+        search.continue_at(cursor);
+    }
     while let Some(page) = search.next(usize::from(args.count).saturating_sub(jobs.len())).await? {
         jobs.extend(page);
     }
-    Ok((jobs, search.pages.cursor))
+    Ok((jobs, search.cursor()))
 }
 
 pub(super) async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -> bool {

@@ -16,7 +16,6 @@ use crate::pages::unknown_topic;
 
 /// Only JSON has more.
 const ROWS_MAX: usize = 50;
-const REASON_COLUMNS: usize = 100;
 
 pub(super) async fn run(
     client: &Client,
@@ -37,7 +36,9 @@ pub(super) async fn run(
         screen.value(&json!({ "reasons": Vec::from_iter(rows) }));
         return Ok(());
     }
-    let rows = counts.iter().map(|(line, jobs)| vec![jobs.to_string(), cells::start(line, REASON_COLUMNS)]);
+    // `--reason` needs the whole line.
+    let cell = |line: &[u8]| if line.is_empty() { "-".to_owned() } else { cells::text(line) };
+    let rows = counts.iter().map(|(line, jobs)| vec![jobs.to_string(), cell(line)]);
     screen.table(&Vec::from_iter([heading(&["jobs", "reason"])].into_iter().chain(rows.take(ROWS_MAX))));
     if counts.len() > ROWS_MAX {
         screen.note(&format!("{} rarer reasons are omitted; --output json has all", counts.len() - ROWS_MAX));

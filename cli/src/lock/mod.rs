@@ -38,6 +38,7 @@ use self::process_table::Process;
 use self::program::{Program, STOP_TIMEOUT};
 use self::signals::Signals;
 use crate::arguments::{ElectArgs, LockArgs};
+use crate::cells;
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_DONE, NOT_FOUND, NOT_RUNNABLE};
 use crate::output::Screen;
@@ -109,13 +110,7 @@ impl<'a> Runner<'a> {
         let internal = |error: std::io::Error| CliError::internal(error.to_string());
         let (signals, interrupts) =
             (Signals::new().map_err(internal)?, Interrupts::watch().map_err(internal)?);
-        Ok(Self {
-            screen,
-            name: name.as_encoded_bytes().escape_ascii().to_string(),
-            ttl,
-            signals,
-            interrupts,
-        })
+        Ok(Self { screen, name: cells::text(name.as_encoded_bytes()), ttl, signals, interrupts })
     }
 
     async fn run(mut self, kept: KeptLock, words: &[OsString]) -> Result<ExitCode, CliError> {

@@ -542,7 +542,7 @@ class AsyncClient:
         Its dead letters are in another topic, so only `state="dead"` yields them.
 
         `tenant`, `key` and `contains` search. `contains` is a text in the
-        body or the reason, in which the case of ASCII letters does not matter.
+        body or the reason, ignoring case.
         """
         options = option(b"STATE", state) + option(b"GROUP", group) + option(b"TENANT", tenant)
         options += option(b"KEY", key) + option(b"CONTAINS", contains)

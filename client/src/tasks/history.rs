@@ -232,8 +232,7 @@ impl HistoryFilter {
         Self { outcome: Some(outcome), ..self }
     }
 
-    /// Selects events with this text in their body, reason or result. The case of ASCII letters is
-    /// ignored.
+    /// Selects events with this text in their body, reason or result. Case is ignored.
     pub fn contains(self, text: impl Into<String>) -> Self {
         Self { contains: Some(text.into()), ..self }
     }

@@ -147,7 +147,7 @@ impl JobFilter {
         Self { key: Some(key.into()), ..self }
     }
 
-    /// Selects jobs with this text in their body or reason. The case of ASCII letters is ignored.
+    /// Selects jobs with this text in their body or reason. Case is ignored.
     pub fn contains(self, text: impl Into<String>) -> Self {
         Self { contains: Some(text.into()), ..self }
     }

@@ -279,7 +279,7 @@ export interface JobsOptions extends JobInfoOptions, GroupOptions {
   tenant?: Value | undefined;
   /** Only jobs with this key. */
   key?: Value | undefined;
-  /** Only jobs with this text in their body or reason. The case of ASCII letters does not matter. */
+  /** Only jobs with this text in their body or reason. Case does not matter. */
   contains?: Value | undefined;
 }
 

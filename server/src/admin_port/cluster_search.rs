@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use quorate_inspection::{Found, Hit, STATES, Search, SearchCursor, first_line, result_in_event};
+use quorate_inspection::{
+    Found, Hit, NOT_IN_HISTORY, STATES, Search, SearchCursor, first_line, result_in_event,
+};
 use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};
 
@@ -13,7 +15,7 @@ use super::content::{Content, PREVIEW_BYTES};
 use super::json::{identity, now_ms, to_json};
 use super::names::printable;
 use super::node::Node;
-use super::parameters::{name_parameter, parameter};
+use super::parameters::{name_parameter, parameter, pattern_parameter};
 use super::query::{Query, bytes_of, field};
 use super::response::{Response, ok};
 use super::timed_reader::TimedReader;
@@ -42,10 +44,8 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
 
 /// Returns `None` if the viewer has not searched yet.
 fn search_of(request: &Parts, content: Content) -> Result<Option<Search>, Reply> {
-    let Some(topics) = parameter(request, "match") else { return Ok(None) };
-    let [name, tenant, key] =
-        ["name", "tenant", "key"].map(|it| name_parameter(request, it).map(Bytes::from));
-    let text = parameter(request, "contains");
+    let Some(topics) = pattern_parameter(request, "match") else { return Ok(None) };
+    let [name, tenant, key, text] = ["name", "tenant", "key", "contains"].map(|it| parameter(request, it));
     if !content.has_full_access && (name.is_some() || key.is_some() || text.is_some()) {
         let text = "a search by name, key or text needs a node with --page-access full";
         return Err(Reply::error(Code::NoPerm, text));
@@ -101,6 +101,7 @@ fn describe(found: &Found, content: Content) -> Value {
         "topics": found.topics,
         "has_more_topics": found.has_more_topics,
         "unfinished": Vec::from_iter(unfinished),
+        "not_searched": found.has_searched_history.then_some(NOT_IN_HISTORY),
         "without_history": Vec::from_iter(found.without_history.iter().map(|topic| printable(topic))),
     })
 }

@@ -9,7 +9,7 @@ use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
 use super::json::{now_ms, to_json};
-use super::names::{printable, printable_lines, whole_characters};
+use super::names::{printable, printable_binary, printable_lines, whole_characters};
 use super::query::{bytes_of, field, number_of, rows_of};
 
 /// A list has this much of each body, reason and value.
@@ -170,6 +170,6 @@ fn size_of(map: &Reply) -> usize {
 fn payload(start: &[u8], size: usize) -> Value {
     let bytes = whole_characters(start, size);
     let is_binary = bytes.contains(&0) || str::from_utf8(bytes).is_err();
-    let text = if is_binary { bytes.escape_ascii().to_string() } else { printable_lines(bytes) };
+    let text = if is_binary { printable_binary(bytes) } else { printable_lines(bytes) };
     json!({ "text": text, "is_binary": is_binary, "bytes": bytes.len() })
 }

@@ -1,7 +1,7 @@
 //! Reads a page of the history of a topic, for the tab of its finished jobs.
 
 use bytes::Bytes;
-use quorate_inspection::{Reader as _, first_line, result_in_event};
+use quorate_inspection::{NOT_IN_HISTORY, Reader as _, first_line, result_in_event};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -36,7 +36,9 @@ pub(super) async fn page(search: &Search<'_>, content: Content, count: usize) ->
         rows.extend(events.iter().filter(is_wanted).map(|event| describe(event, content)));
         cursor = next.clone();
         if cursor == "0" || rows.len() >= count || !reader.has_time() {
-            return json!({ "rows": rows, "next": (cursor != "0").then(|| printable(&cursor)) });
+            let next = (cursor != "0").then(|| printable(&cursor));
+            let not_searched = parameter(search.request, "contains").map(|_| NOT_IN_HISTORY);
+            return json!({ "rows": rows, "next": next, "not_searched": not_searched });
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
+use quorate_inspection::as_pattern;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use serde_json::{Value, json};
 use super::content::{Content, PREVIEW_BYTES};
 use super::job_search::Search;
 use super::json::{identity, now_ms, to_json};
-use super::names::as_pattern;
 use super::node::Node;
 use super::open_job::OpenJob;
 use super::parameters::{name_parameter, parameter};

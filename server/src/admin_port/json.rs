@@ -1,5 +1,6 @@
 //! What the JSON responses for the status page have in common.
 
+use quorate_inspection::readable_error;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -27,7 +28,9 @@ pub(super) fn to_json(reply: &Reply, elements_max: usize) -> Value {
         Reply::Status(word) => json!(word),
         Reply::Int(number) => json!(number),
         Reply::Bulk(bytes) => json!(printable(bytes)),
-        Reply::Error(failure) => json!({ "error": failure.text, "code": failure.code.word() }),
+        Reply::Error(failure) => {
+            json!({ "error": readable_error(&failure.text), "code": failure.code.word() })
+        }
         Reply::Array(values) => values.iter().take(elements_max).map(|v| to_json(v, elements_max)).collect(),
         Reply::Map(pairs) => pairs
             .iter()

@@ -32,11 +32,8 @@ pub(super) fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response
 pub(super) fn text(status: StatusCode, lines: impl AsRef<str>) -> Response {
     let mut response = ok("text/plain; charset=utf-8", format!("{}\n", lines.as_ref()));
     *response.status_mut() = status;
-    let further_header = match status {
-        StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, r#"Basic realm="Quorate", charset="UTF-8""#),
-        StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, "GET, HEAD"),
-        _ => return response,
-    };
-    response.headers_mut().insert(further_header.0, HeaderValue::from_static(further_header.1));
+    if status == StatusCode::METHOD_NOT_ALLOWED {
+        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+    }
     response
 }

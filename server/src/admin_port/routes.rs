@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::history::History;
 use super::node::Node;
-use super::parameters::parameter;
+use super::parameters::{parameter, pattern_parameter};
 use super::query::Query;
 use super::response::{Response, ok, text};
 use super::viewer::{self, Origin};
@@ -21,7 +21,7 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 28] = [
+const PAGE_FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -49,6 +49,7 @@ const PAGE_FILES: [(&str, &str, &str); 28] = [
     ("/page/outcome.js", JAVASCRIPT, include_str!("page/outcome.js")),
     ("/page/routes.js", JAVASCRIPT, include_str!("page/routes.js")),
     ("/page/patch.js", JAVASCRIPT, include_str!("page/patch.js")),
+    ("/page/way_back.js", JAVASCRIPT, include_str!("page/way_back.js")),
     ("/page/view.js", JAVASCRIPT, include_str!("page/view.js")),
 ];
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -61,9 +62,9 @@ pub(super) async fn respond(
     history: &History,
 ) -> Response {
     if request.method == Method::POST && request.uri.path() == "/page/action" {
-        return match viewer::admit_action(&request.headers, origin, node).await {
+        return match viewer::admit_action(request, origin, node).await {
             Ok(caller) => actions::respond(request, body, origin, &Query::new(&node.shared, caller)).await,
-            Err((status, why)) => text(status, why),
+            Err(refusal) => *refusal,
         };
     }
     // hyper leaves the body out of the response to HEAD.
@@ -78,6 +79,7 @@ pub(super) async fn respond(
     let file = PAGE_FILES.iter().find(|(file_path, ..)| *file_path == path);
     match path {
         "/livez" => return text(StatusCode::OK, "alive"),
+        "/login" => return viewer::log_in(request, origin, node).await,
         "/readyz" => return readiness(request, node),
         "/metrics" => return ok(metrics::CONTENT_TYPE, metrics::text(&node.shared, &node.client_registry)),
         "/metrics/topics" | "/page/data" | "/page/job" | "/page/jobs" | "/page/job-ids" | "/page/search" => {}
@@ -87,15 +89,16 @@ pub(super) async fn respond(
             return text(StatusCode::NOT_FOUND, help);
         }
     }
-    let caller = match viewer::admit(&request.headers, origin, node).await {
+    let caller = match viewer::admit(request, origin, node).await {
         Ok(caller) => caller,
-        Err((status, why)) => return text(status, why),
+        Err(refusal) => return *refusal,
     };
     if let Some(&(_, content_type, content)) = file {
         return ok(content_type, content);
     }
     let query = Query::new(&node.shared, caller);
-    let pattern = parameter(request, "match").filter(|pattern| !pattern.is_empty());
+    let read = if path == "/page/data" { pattern_parameter } else { parameter };
+    let pattern = read(request, "match").filter(|pattern| !pattern.is_empty());
     let pattern = pattern.unwrap_or(Bytes::from_static(b"*"));
     match path {
         "/page/data" => ok("application/json", page_data::json(&query, &pattern, node, history).await),

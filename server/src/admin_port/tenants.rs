@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use hyper::http::request::Parts;
-use quorate_inspection::{DeadLetterCounts, count_by_tenant};
+use quorate_inspection::{DeadLetterCounts, as_pattern, count_by_tenant};
 use quorate_protocol::limits::FETCH_MAX;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
 use super::json::to_json;
-use super::names::{as_pattern, printable};
+use super::names::printable;
 use super::parameters::name_parameter;
 use super::query::{Query, bytes_of, field, number_of, rows_of};
 use super::timed_reader::{POLLED_TIME_MAX_US, TimedReader};

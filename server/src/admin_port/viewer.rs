@@ -7,7 +7,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue, LOCATION, ORIGIN, WWW_AUTHENTICATE};
+use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use quorate_protocol::acl::PasswordHash;
@@ -15,9 +16,14 @@ use quorate_protocol::command::Credentials;
 use quorate_protocol::limits::LOGIN_FAILURE_DELAY;
 
 use super::node::Node;
+use super::parameters::parameter;
+use super::response::{Response, text};
 use crate::access::logins::{LoginError, no_users};
 use crate::access::{Caller, Identity};
 use crate::security::Allow;
+
+/// The script of the page adds this header to each of its requests.
+const PAGE_HEADER: &str = "quorate-page";
 
 /// The connection on which a request has arrived.
 #[derive(Debug, Clone, Copy)]
@@ -26,13 +32,42 @@ pub(super) struct Origin {
     pub(super) is_tls: bool,
 }
 
-type Refusal = (StatusCode, String);
+type Refusal = Box<Response>;
+
+fn refusal(status: StatusCode, why: &str) -> Refusal {
+    Box::new(text(status, why))
+}
+
+/// With the status 401, a browser then asks for a login. With another one, the page offers it.
+fn offering_login(status: StatusCode, why: &str) -> Refusal {
+    let mut refusal = refusal(status, why);
+    let challenge = HeaderValue::from_static(r#"Basic realm="Quorate", charset="UTF-8""#);
+    refusal.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    refusal
+}
+
+/// Answers `/login`, which asks for a login until the viewer is not the user `from`. A browser has
+/// no other way to change its login, or to give one that is optional.
+pub(super) async fn log_in(request: &Parts, origin: Origin, node: &Node) -> Response {
+    let caller = match admit(request, origin, node).await {
+        Ok(caller) => caller,
+        Err(refusal) => return *refusal,
+    };
+    let (user, from) = (caller.identity().and_then(Identity::name), parameter(request, "from"));
+    if node.shared.security.has_secret() && user.is_none_or(|user| from.is_some_and(|from| from == user)) {
+        return *offering_login(StatusCode::UNAUTHORIZED, "log in as another user, or go back");
+    }
+    let mut response = text(StatusCode::SEE_OTHER, "see the status page");
+    // A proxy may serve the page under a path of its own.
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static("./"));
+    response
+}
 
 /// Returns the caller whose rights the request has.
-pub(super) async fn admit(headers: &HeaderMap, origin: Origin, node: &Node) -> Result<Caller, Refusal> {
-    let (security, logins) = (&node.shared.security, &node.shared.logins);
+pub(super) async fn admit(request: &Parts, origin: Origin, node: &Node) -> Result<Caller, Refusal> {
+    let (headers, security, logins) = (&request.headers, &node.shared.security, &node.shared.logins);
     let is_loopback = origin.address.ip().to_canonical().is_loopback();
-    let forbidden = |why: &str| Err((StatusCode::FORBIDDEN, why.to_owned()));
+    let forbidden = |why: &str| Err(refusal(StatusCode::FORBIDDEN, why));
     if !security.has_secret() {
         // A proxy on this machine may have published the health checks before the page existed.
         let is_proxied = headers.keys().map(HeaderName::as_str).any(|name| {
@@ -49,37 +84,43 @@ pub(super) async fn admit(headers: &HeaderMap, origin: Origin, node: &Node) -> R
     if !origin.is_tls && !is_loopback && !security.allows(Allow::PlainClients) {
         return forbidden("this needs a login, and so TLS; use https:// with the same port");
     }
-    let unauthorized = |why: &str| Err((StatusCode::UNAUTHORIZED, why.to_owned()));
     let identity = match credentials(headers).map(|given| logins.verify(origin.address, &given)) {
         Some(Ok(identity)) => identity,
         Some(Err(LoginError::NoUsers)) => {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, format!("{}, or log in as root", no_users().text)));
+            let why = format!("{}, or log in as root", no_users().text);
+            // After 401, a browser forgets its login. An open page must outlast an election.
+            let is_opened = ["/", "/login"].contains(&request.uri.path());
+            let status = if is_opened { StatusCode::UNAUTHORIZED } else { StatusCode::SERVICE_UNAVAILABLE };
+            return Err(offering_login(status, &why));
         }
         Some(Err(LoginError::Refused)) => {
             tokio::time::sleep(Duration::from_millis(LOGIN_FAILURE_DELAY)).await;
-            return unauthorized("the user or the password is wrong, or the user is off");
+            let why = "the user or the password is wrong, or the user is off";
+            // A dialog for a poll would close at the poll's timeout, while the viewer types.
+            let refuse = if headers.contains_key(PAGE_HEADER) { refusal } else { offering_login };
+            return Err(refuse(StatusCode::UNAUTHORIZED, why));
         }
         None if security.allows(Allow::Anonymous) => {
             check_host(headers, &node.host_names).map(|()| Identity::Anonymous)?
         }
-        None => return unauthorized("log in; `quorate user add NAME --monitor` creates a user for this"),
+        None => {
+            let why = "log in; `quorate user add NAME --monitor` creates a user for this";
+            return Err(offering_login(StatusCode::UNAUTHORIZED, why));
+        }
     };
     Ok(Caller::new(identity, origin.address, Arc::clone(logins.refusals())))
 }
 
 /// Like `admit`, for a request that changes something.
-pub(super) async fn admit_action(
-    headers: &HeaderMap,
-    origin: Origin,
-    node: &Node,
-) -> Result<Caller, Refusal> {
-    let forbidden = |why: &str| Err((StatusCode::FORBIDDEN, why.to_owned()));
-    if !is_from_own_page(headers) {
+pub(super) async fn admit_action(request: &Parts, origin: Origin, node: &Node) -> Result<Caller, Refusal> {
+    let forbidden = |why: &str| Err(refusal(StatusCode::FORBIDDEN, why));
+    if !is_from_own_page(&request.headers) {
         return forbidden(
-            "only the status page of this node may send an action; programs use the client port",
+            "only the status page of this node may send an action; programs use the client port, and a \
+             proxy must forward the headers Host, Origin, Sec-Fetch-Site and Quorate-Page",
         );
     }
-    let caller = admit(headers, origin, node).await?;
+    let caller = admit(request, origin, node).await?;
     if !node.has_full_access {
         return forbidden("actions are off; start this node with --page-access full");
     }
@@ -97,7 +138,7 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
             .is_some_and(|(_, authority)| Some(authority) == text(HOST.as_str())),
     };
     // Another origin can set a header only after a preflight request, which this port never grants.
-    is_same_origin && headers.contains_key("quorate-page")
+    is_same_origin && headers.contains_key(PAGE_HEADER)
 }
 
 /// Reads a Basic login (RFC 7617).
@@ -124,5 +165,5 @@ fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Refusal> {
     }
     let why = "this node is not known under the host name in the URL; use its IP address, localhost, or the \
                host of its --advertise";
-    Err((StatusCode::MISDIRECTED_REQUEST, why.to_owned()))
+    Err(refusal(StatusCode::MISDIRECTED_REQUEST, why))
 }

@@ -65,6 +65,25 @@ fn support_sees_all_of_a_finished_job() {
 }
 
 #[test]
+fn shown_text_finds_its_job_and_going_back_finds_the_place() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--page-access", "full"];
+    cluster.spawn_all();
+    browser.check("shown", &describe(&cluster));
+}
+
+#[test]
+fn an_open_page_offers_a_login_when_its_user_is_removed() {
+    let Some(browser) = Browser::find() else { return };
+    let cluster = Cluster::start_secured(1);
+    for user in ["ann", "admin"] {
+        add_user(&cluster, user, "~* &* +@all");
+    }
+    browser.check("logins", &describe(&cluster));
+}
+
+#[test]
 fn a_user_logs_in_over_tls_and_sees_its_own_names() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan_secured(1);

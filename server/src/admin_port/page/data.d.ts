@@ -174,7 +174,7 @@ export interface TopicData extends JobData {
   reasons: { rows: { reason: string; text: string; jobs: number }[]; jobs: number; has_more: boolean } | null;
   page?: { rows: Job[]; next: string | null } | Failure;
   /** Instead of `page`, for the state `finished`. */
-  finished?: { rows: FinishedJob[]; next: string | null } | Failure;
+  finished?: { rows: FinishedJob[]; next: string | null; not_searched: string | null } | Failure;
 }
 
 /** /page/search. `found` is null before the first search. */
@@ -192,6 +192,7 @@ export interface Found {
   has_more_topics: boolean;
   /** Pairs of a topic and the cause. */
   unfinished: [string, string][];
+  not_searched: string | null;
   without_history: string[];
 }
 

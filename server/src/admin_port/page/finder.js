@@ -5,7 +5,7 @@ import { fragment, here, link, request } from "./routes.js";
 import { TIME_FIELDS, timeText, typedRange } from "./times.js";
 import { summaryCell } from "./values.js";
 import { byId, count, element, hasFailed, line, muted, name, note, plural, show, stateBadge, table } from "./view.js";
-import { jobWarnings, TIME_ZONE, timeOfDay } from "./view.js";
+import { jobWarnings, sentence, TIME_ZONE, timeOfDay } from "./view.js";
 
 /** @typedef {import("./data.d.ts").Found} Found */
 /** @typedef {import("./data.d.ts").SearchData} SearchData */
@@ -56,7 +56,7 @@ function listed(topics) {
 }
 
 /** @type {(found: Found) => HTMLElement[]} */
-function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
+function notesOf({ rows, has_more, topics, has_more_topics, unfinished, not_searched }) {
   /** @type {(...text: Content[]) => HTMLElement} */
   const limit = (...text) => element("p", "notice warning", ...text);
   const summary = has_more
@@ -73,6 +73,7 @@ function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
     ...(has_more_topics ? [limit("Some topics were not searched. Enter a narrower pattern in Topics.")] : []),
     ...stops,
     ...(causes.length > stops.length ? [limit(total)] : []),
+    ...(not_searched ? [line(muted(sentence(not_searched)))] : []),
   ];
 }
 

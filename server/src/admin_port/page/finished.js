@@ -4,6 +4,7 @@ import { link } from "./routes.js";
 import { searchOf } from "./search.js";
 import { summaryCell } from "./values.js";
 import { duration, element, jobWarnings, line, muted, name, stateBadge, table, TIME_ZONE, timeOfDay } from "./view.js";
+import { byId, hasFailed, sentence, show } from "./view.js";
 
 /** @typedef {import("./data.d.ts").FinishedJob} FinishedJob */
 /** @typedef {import("./routes.js").Place} Place */
@@ -36,4 +37,11 @@ export function finishedTable(place, jobs) {
   const titles = ["Job", "Outcome", "Reason, body and result", `Finished (${TIME_ZONE})`];
   const keys = jobs.map((job) => `${job.first_id} ${job.ended_at} ${job.group}`);
   return table(titles, jobs.map((job) => cells(place, job)), keys);
+}
+
+/** @type {(finished: import("./data.d.ts").TopicData["finished"]) => void} */
+export function showNotSearched(finished) {
+  const text = finished && !hasFailed(finished) ? finished.not_searched : null;
+  byId("not-searched").hidden = !text;
+  show("not-searched", text ? sentence(text) : "");
 }

@@ -4,13 +4,15 @@ import { act } from "./actions.js";
 import { queuesOf } from "./attention.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { beginSearch, search, showFound, typedSearch } from "./finder.js";
+import { showNotSearched } from "./finished.js";
 import { showJob } from "./job.js";
 import { keepTableInPlace } from "./order.js";
-import { fragment, here, request } from "./routes.js";
+import { fragment, here, NeedsLogin, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
 import { showUsage } from "./usage.js";
-import { byId, show } from "./view.js";
+import { byId, element, show } from "./view.js";
+import { noteExit, returnToExit } from "./way_back.js";
 import { showLocks, showSchedules, showTopics } from "./work.js";
 import { showWorkers } from "./workers.js";
 
@@ -33,9 +35,21 @@ let last;
 /** @type {Place} */
 let visited = {};
 let isPaused = false;
+/** True from a move until the new place is shown. */
+let hasMoved = true;
 let timer = 0;
 /** Rises with each poll, so that the late response to an earlier one is ignored. */
 let newestPoll = 0;
+
+/** @type {(label: string, href: string) => HTMLElement} */
+const loginLink = (label, href) => Object.assign(element("a", "", label), { href });
+
+/** @type {(identity: string) => void} */
+function showIdentity(identity) {
+  const [, from] = identity.split(" · user ");
+  const change = from ? [" · ", loginLink("Change user", `login?${new URLSearchParams({ from })}`)] : [];
+  show("identity", identity, ...change);
+}
 
 /**
  * Fetches the data of a place, and returns the function that shows them.
@@ -53,7 +67,7 @@ async function load(place) {
   if (place.search) {
     const data = await search(place);
     return () => {
-      show("identity", data.identity);
+      showIdentity(data.identity);
       document.title = "Find jobs · Quorate";
       showFound(data);
     };
@@ -65,7 +79,7 @@ async function load(place) {
 
 /** @type {(data: JobData, place: Place) => void} */
 function showJobData(data, place) {
-  show("identity", data.identity);
+  showIdentity(data.identity);
   document.title = `Job ${place.job} · ${place.topic} · Quorate`;
   showJob(data, place);
   // Only the first id finds a job after its end, so the URL that people share must have it.
@@ -76,11 +90,12 @@ function showJobData(data, place) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 function showTopicData(data, place) {
-  show("identity", data.identity);
+  showIdentity(data.identity);
   document.title = `${place.topic} · Quorate`;
   const opener = byId("jobs").querySelector("a[aria-current]");
   const wasInJob = byId("job").contains(document.activeElement);
   showTopic(data, place);
+  showNotSearched(data.finished);
   if (place.id && place.id !== shown.id) byId("job").focus();
   if (!place.id && wasInJob) (opener instanceof HTMLElement && opener.isConnected ? opener : byId("jobs")).focus();
   if (place.cursor !== shown.cursor) byId("states").scrollIntoView({ block: "nearest" });
@@ -102,7 +117,7 @@ function goToSection() {
 /** @type {(data: Data, filterText: string) => void} */
 function showData(data, filterText) {
   const atMs = performance.now();
-  show("identity", data.identity);
+  showIdentity(data.identity);
   const queues = queuesOf(data);
   const limits = filterText ? ["Only topics and locks that match the filter were checked."] : [];
   keepTableInPlace(() => {
@@ -126,7 +141,8 @@ function showFailure(error) {
   if (!error) return;
   document.title = "No answer · Quorate";
   const time = shownAt?.toLocaleTimeString();
-  show("offline", `${error.message}.`, time ? ` The figures below are from ${time}.` : "");
+  const login = error instanceof NeedsLogin ? [" ", loginLink("Log in", "login")] : [];
+  show("offline", `${error.message}.`, time ? ` The figures below are from ${time}.` : "", ...login);
 }
 
 /** @type {(place: Place) => boolean} */
@@ -140,11 +156,13 @@ async function poll() {
   const own = ++newestPoll;
   const result = await load(here()).catch((/** @type {Error} */ error) => error);
   if (own !== newestPoll) return;
-  if (isPolled()) pollIn(POLL_MS);
+  if (isPolled() && !(result instanceof NeedsLogin && result.isFinal)) pollIn(POLL_MS);
   showFailure(result instanceof Error ? result : undefined);
   if (result instanceof Error) return;
   shownAt = new Date();
   result();
+  if (hasMoved) returnToExit();
+  hasMoved = false;
 }
 
 /** @type {(ms: number) => void} */
@@ -177,8 +195,17 @@ function refresh() {
 
 addEventListener("hashchange", () => {
   show("outcome");
+  hasMoved = true;
   refresh();
   goToSection();
+});
+document.addEventListener("click", noteExit);
+// Chromium would copy a no-break space as a usual one, and a search for the name would then find nothing.
+document.addEventListener("copy", (event) => {
+  const text = getSelection()?.toString() ?? "";
+  if (!text.includes("\u00a0")) return;
+  event.clipboardData?.setData("text/plain", text);
+  event.preventDefault();
 });
 // A second click on a link does not change the URL.
 byId("verdict").addEventListener("click", ({ target }) => {

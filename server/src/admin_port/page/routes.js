@@ -31,6 +31,28 @@ export function link(place, ...children) {
 /** The error of a request that may or may not have reached the node. */
 export class NoAnswer extends Error {}
 
+/** The error of a request that another login may repair. */
+export class NeedsLogin extends Error {
+  /**
+   * @param {string} message
+   * @param {boolean} isFinal True if the node has refused the login, so that a repetition is useless.
+   */
+  constructor(message, isFinal) {
+    super(message);
+    this.isFinal = isFinal;
+  }
+}
+
+/** @type {(response: Response) => Promise<Error>} */
+async function errorOf(response) {
+  // A proxy may answer with a page of its own.
+  const isText = response.headers.get("Content-Type")?.startsWith("text/plain");
+  const text = isText ? (await response.text()).trim() : "";
+  const message = `This node replied: ${text || `${response.status} ${response.statusText}`.trim()}`;
+  if (response.status === 401) return new NeedsLogin(message, true);
+  return response.headers.has("WWW-Authenticate") ? new NeedsLogin(message, false) : new Error(message);
+}
+
 /** @type {(method: string, route: string, values: Record<string, string | undefined>, body?: string) => Promise<unknown>} */
 export async function request(method, route, values, body) {
   // Unlike a relative URL, this one cannot contain a password, which `fetch` would refuse.
@@ -44,6 +66,6 @@ export async function request(method, route, values, body) {
     referrerPolicy: "same-origin",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch(noAnswer);
-  if (!response.ok) throw new Error(`This node replied: ${(await response.text()).trim() || response.statusText}`);
+  if (!response.ok) throw await errorOf(response);
   return response.json().catch(noAnswer);
 }

@@ -7,7 +7,9 @@ import { readFinishedJobs } from "./finished.js";
 import { answerQuestions } from "./history.js";
 import { steerJobs } from "./jobs.js";
 import { browser, MARKUP, open, rowOf, sees, until, visit } from "./pages.js";
+import { loseTheLogin } from "./logins.js";
 import { checkScopes } from "./scopes.js";
+import { pasteShownText } from "./shown_text.js";
 import { Client, repeat, times } from "./support.js";
 
 const [scenario, description] = process.argv.slice(2);
@@ -63,7 +65,7 @@ async function namesStayText(page, client) {
   // By keyboard alone.
   await page.keyboard.press("/");
   await page.keyboard.type("odd:");
-  const shown = `odd:${MARKUP}\\xff\\u{202e}\\n`;
+  const shown = `odd:${MARKUP}\\xff\\u{202e}\\u{a}`;
   await until(async () => assert.equal(await page.locator("#topics tbody tr").count(), 1));
   assert.equal((await rowOf(page, "topics", "odd:")).Topic, shown);
   const lock = await rowOf(page, "locks", "odd:");
@@ -195,6 +197,8 @@ try {
     scopes: checkScopes,
     history: answerQuestions,
     finished: readFinishedJobs,
+    shown: pasteShownText,
+    logins: (node) => loseTheLogin(node, password),
   };
   await { open: openCluster, secured: securedCluster, verdicts, zones, ...ofOneNode }[scenario](nodes[0]);
   console.log("all checks passed");

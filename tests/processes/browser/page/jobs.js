@@ -85,7 +85,7 @@ async function jobsArePagedFoundAndRemoved(page, client) {
     `PUB ${topic} ${"€".repeat(2000)} DELAY 3600000`,
   );
   await poll(page);
-  await follow(page, "odd &#+%*\\xff\\\\\\n");
+  await follow(page, "odd &#+%*\\xff\\\\u{a}");
   for (const [label, from] of [["Ready 60", 0], ["Next", 25], ["Next", 50], ["Previous", 25], ["First", 0]]) {
     await follow(page, label);
     await lists(page, ids.slice(from, from + 25));
