@@ -164,7 +164,7 @@ wire_struct! {
         pub tenant: Option<Bytes>,
         /// KEY.
         pub key: Option<Bytes>,
-        /// CONTAINS: a part of the body or of a reason. The case of ASCII letters does not count.
+        /// CONTAINS: a part of the body or of a reason. Case does not count.
         pub text: Option<Bytes>,
     }
 }
