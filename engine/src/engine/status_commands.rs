@@ -4,6 +4,7 @@
 //! The replies contain only what this node knows. Another node may have newer information.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use quorate_protocol::feature_level::FeatureLevel;
@@ -79,7 +80,7 @@ pub(super) struct NodeStatus<'a> {
     pub(super) stop_risk: Option<StopRisk>,
     pub(super) lost: Vec<ShardId>,
     pub(super) is_disk_full: bool,
-    pub(super) lacks_memory: bool,
+    pub(super) memory_advice: Option<String>,
     pub(super) free_memory_bytes: u64,
     /// Each is `None` until the server has measured it, or if there is no limit.
     pub(super) memory_capacity_bytes: Option<u64>,
@@ -125,7 +126,6 @@ pub(super) fn status(
         ])
     };
     let disk_advice = if node.is_disk_full { node.usage.disk_advice() } else { None };
-    let memory_advice = if node.lacks_memory { node.usage.memory_advice() } else { None };
     let memory_free_bytes = node.memory_capacity_bytes.map(|_| node.free_memory_bytes);
     let mut reply = map([
         ("node", Reply::int(meta.node.0)),
@@ -154,7 +154,7 @@ pub(super) fn status(
         ),
         ("memory_usage", parts(&node.usage.usage.memory, &Kind::IN_MEMORY)),
         ("disk_usage", parts(&node.usage.usage.disk, &Kind::ON_DISK)),
-        ("memory_advice", memory_advice.map_or(Reply::Nil, Reply::text)),
+        ("memory_advice", node.memory_advice.clone().map_or(Reply::Nil, Reply::text)),
         ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
         ("capacity_warnings", Reply::Array(node.capacity_warnings.texts().map(Reply::text).collect())),
         ("spread_advice", members.spread_advice().map_or(Reply::Nil, Reply::text)),
