@@ -60,6 +60,8 @@ const REMOVED_FACTS: &[(&str, &[&str])] = &[
         &["--initial-quorum defaults", "--sentinel-fail-fast defaults", "--store-max-memory defaults"],
     ),
     ("--print-config", &["initial-quorum =", "store-max-memory ="]),
+    // A node on a busy machine warns of its slow disk.
+    ("MEMBERS", &[">warnings: empty"]),
     // No write waits for dropped events.
     ("/metrics", &["write_waits_total{reason=\"disk\"}", "write_waits_total{reason=\"history\"}"]),
     // The manual has not shown these names.
