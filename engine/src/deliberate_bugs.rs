@@ -597,6 +597,8 @@ bugs! {
     ChecksIgnoreEarlierCommands,
     /// A lease or a step in one group keeps a message from expiring in the others.
     GroupsShareTtl,
+    /// QRETRY with GROUP also ends the delay of a job in the other groups.
+    RetryIgnoresGroup,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

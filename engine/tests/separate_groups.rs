@@ -21,7 +21,7 @@ const SETTINGS: [&str; 7] = [
 ];
 /// In these commands, NAME is the group, JOB one of its deliveries, and FIRST the first ID of any
 /// job.
-const OF_ANY_GROUP: [&str; 13] = [
+const OF_ANY_GROUP: [&str; 14] = [
     "FETCH t GROUP NAME FULL",
     "FETCH t GROUP NAME COUNT 3 LEASE 900 FULL",
     "FETCH t GROUP NAME COUNT 2 LEASE 100 FULL",
@@ -31,6 +31,7 @@ const OF_ANY_GROUP: [&str; 13] = [
     "NACK t JOB GROUP NAME DEAD",
     "EXTEND t JOB GROUP NAME LEASE 700",
     "QRETRY t.dlq LETTER",
+    "QRETRY t FIRST GROUP NAME CHILDREN",
     "QREMOVE t.dlq LETTER",
     "QPAUSE t GROUP NAME",
     "QRESUME t GROUP NAME",
@@ -215,6 +216,12 @@ fn a_group_sees_nothing_of_the_work_of_another() {
 #[test]
 fn a_shared_ttl_is_found() {
     let seed = (0..20).find(|seed| check(*seed, Some(Bug::GroupsShareTtl)).is_err());
+    assert_eq!(seed.map(|seed| check(seed, None)), Some(Ok(())));
+}
+
+#[test]
+fn a_retry_in_other_groups_is_found() {
+    let seed = (0..100).find(|seed| check(*seed, Some(Bug::RetryIgnoresGroup)).is_err());
     assert_eq!(seed.map(|seed| check(seed, None)), Some(Ok(())));
 }
 

@@ -322,6 +322,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         ),
         Bug::ChecksIgnoreEarlierCommands => Test("engine/tests/job_pairs.rs", "blind_checks_are_found"),
         Bug::GroupsShareTtl => Test("engine/tests/separate_groups.rs", "a_shared_ttl_is_found"),
+        Bug::RetryIgnoresGroup => Test("engine/tests/separate_groups.rs", "a_retry_in_other_groups_is_found"),
         Bug::ChangedEntrySkipped => {
             Test("engine/src/state/queues/commands/tests/steps.rs", "a_skipped_change_of_an_entry_is_found")
         }

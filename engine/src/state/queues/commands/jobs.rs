@@ -149,7 +149,7 @@ impl Queues {
         }
         let mut has_changed = false;
         for key in groups.into_iter().map(|group| DeliveryKey { group, id }) {
-            if !op.reaches(&self.topics.group(key.group).name) {
+            if !op.reaches(&self.topics.group(key.group).name) && !self.bug.is(Bug::RetryIgnoresGroup) {
                 continue;
             }
             // A message that waits for an earlier one with its UNIQUE text must not run beside it.
