@@ -363,6 +363,24 @@ tests:
         exp_samples:
           - { labels: '{instance="bad"}', value: 1 }
 
+  - name: QuorateLockStuck, if only delayed jobs wait
+    interval: 10s
+    input_series:
+      - series: quorate_lock_longest_wait_seconds{job="any", instance="bad"}
+        values: 0x30
+      - series: quorate_lock_stuck_jobs_total{job="any", instance="bad"}
+        values: 0x2 1x7 2x20
+      - series: quorate_lock_stuck_jobs_total{job="any", instance="well"}
+        values: 5x30
+    alert_rule_test:
+      - { eval_time: 20s, alertname: QuorateLockStuck, exp_alerts: [] }
+      - { eval_time: 250s, alertname: QuorateLockStuck, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 100s
+        expr: count by (instance) (ALERTS{alertname="QuorateLockStuck", alertstate="firing"})
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }
+
   - name: QuorateQueueStalled
     interval: 10s
     input_series:

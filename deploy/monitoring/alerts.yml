@@ -159,11 +159,12 @@ groups:
           summary: 'Jobs have ended without a history event, because a node has no memory or disk space left.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quorateeventsdropped
 
+      # A job with `lock_wait` leaves the line of the lock, and returns at least every 75 s.
       - alert: QuorateLockStuck
-        expr: quorate_lock_longest_wait_seconds > 30
+        expr: quorate_lock_longest_wait_seconds > 30 or increase(quorate_lock_stuck_jobs_total[2m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: 'A client has waited {{ $value | humanizeDuration }} for a lock; see LOCKWAITS.'
+          summary: 'Clients or jobs have waited long for a lock; see `quorate show problems`.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratelockstuck
 
       - alert: QuorateQueueStalled

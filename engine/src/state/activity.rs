@@ -81,6 +81,8 @@ pub struct Activity {
     pub dead_letters: u64,
     /// Messages of inboxes whose jobs have ended without receiving them.
     pub ended_unread: u64,
+    /// Jobs that have given up their wait for a lock that was held long.
+    pub stuck_lock_returns: u64,
     pub expired_keys: u64,
     /// The count for each `DropCause`.
     pub dropped: [u64; DropCause::LABELS.len()],
@@ -118,6 +120,7 @@ impl Activity {
         self.redelivered += other.redelivered;
         self.dead_letters += other.dead_letters;
         self.ended_unread += other.ended_unread;
+        self.stuck_lock_returns += other.stuck_lock_returns;
         self.expired_keys += other.expired_keys;
         for (sum, count) in self.dropped.iter_mut().zip(other.dropped) {
             *sum += count;

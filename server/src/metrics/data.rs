@@ -21,6 +21,11 @@ pub(super) fn locks(activity: &Activity) -> Vec<Family> {
             "Time for which the oldest of them without STANDBY has waited",
         )
         .of(Value::from_ms(activity.longest_lock_wait_ms)),
+        Family::counter(
+            "lock_stuck_jobs",
+            "Jobs that a busy lock delayed by 30 s or more, after their lock_wait",
+        )
+        .of(activity.stuck_lock_returns),
         Family::counter("lock_grants", "Locks that this node granted as a leader").of(activity.lock_grants),
         Family::histogram("lock_wait_duration_seconds", "Times that these locks were waited for").of(waits),
         Family::counter("lock_expirations", "Locks whose lease expired while this node led their shard")

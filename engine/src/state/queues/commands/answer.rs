@@ -19,7 +19,7 @@ use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::deliveries::Delivery;
-use crate::state::queues::parts::statistics::Counted;
+use crate::state::queues::parts::statistics::{Counted, LockReturn};
 use crate::state::queues::types::{
     DeliveryKey, DeliverySeq, GroupNumber, Isolation, MessageLease, MessageState, Reason,
 };
@@ -110,12 +110,18 @@ impl Queues {
         self.count_return(key.group, &op, out);
         self.count_run_time(ctx, key);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
+        let first_id = self.messages.first_id(key.id).unwrap_or(key.id);
         let returned = if op.dead {
-            self.count(ctx, &op.topic, Counted::Failed { is_failure: true, is_crash: false });
+            self.count(ctx, &op.topic, Counted::Failed { first_id, is_failure: true, is_crash: false });
             self.dead_letter(ctx, key, self.deliveries.failures(key) + 1, reason.as_ref());
             Returned::Dead
         } else {
             let delay = op.backoff.map(|()| self.backoff_ms(key)).or(op.delay);
+            if op.keep && reason.as_ref().is_some_and(|reason| LockReturn::has_reason(&reason.text)) {
+                let delay_ms = delay.unwrap_or(0);
+                let returned = LockReturn { first_id, delay_ms, due_ms: ctx.time.saturating_add(delay_ms) };
+                self.count(ctx, &op.topic, Counted::LockReturn(returned));
+            }
             let cause = if op.keep { Cause::Kept(delay.unwrap_or(0)) } else { Cause::Rejected(delay) };
             self.return_message(ctx, key, cause, reason)
         };

@@ -163,14 +163,17 @@ impl Queues {
             return self.store_return(ctx, key, cause, false, reason);
         }
         let topic = self.topics.topic_name_of(key.group).clone();
-        self.count(ctx, &topic, Counted::Failed { is_failure, is_crash });
+        let first_id = self.messages.first_id(key.id).unwrap_or(key.id);
+        self.count(ctx, &topic, Counted::Failed { first_id, is_failure, is_crash });
+        let crashes = self.deliveries.crashes(key).saturating_add(1);
         let has_crashed = self.deliveries.get(key).is_some_and(|row| row.suspicion != Suspicion::None);
         let ran_alone = self.view().isolation(key) == Isolation::Alone;
         let returned = self.store_return(ctx, key, cause, is_failure, reason);
         if is_crash && has_crashed {
             let groups = self.topics.number(&topic).map_or(&[][..], |topic| self.topics.groups_of(topic));
             let is_suspect = |id| self.deliveries.is_suspect_in(groups, id);
-            let new = Suspect { id: key.id, crashes: 1, is_dead: returned == Returned::Dead, ran_alone };
+            let new =
+                Suspect { id: key.id, first_id, crashes, is_dead: returned == Returned::Dead, ran_alone };
             self.statistics.note_suspect(&topic, new, is_suspect);
         }
         returned

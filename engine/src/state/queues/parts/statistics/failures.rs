@@ -11,6 +11,7 @@ const MARK_MS: u64 = 10_000;
 /// A failure is recent for this time. Kubernetes waits up to half of it before a restart.
 const RECENT_MS: u64 = 600_000;
 const SUSPECTS_MAX: usize = 5;
+const FAILED_JOBS_MAX: usize = 8;
 
 /// The counters of a topic at one time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,6 +31,8 @@ struct Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Suspect {
     pub id: u64,
+    /// Only this ID finds the job when it is a dead letter.
+    pub first_id: u64,
     pub crashes: u32,
     /// True if its last crash has made it a dead letter.
     pub is_dead: bool,
@@ -41,6 +44,10 @@ pub(crate) struct RecentFailures {
     older: Mark,
     newer: Mark,
     last_ms: u64,
+    /// `Totals::acknowledged` at `last_ms`.
+    last_acknowledged: u64,
+    /// The first IDs of the jobs of the last failures, the newest first.
+    failed_jobs: Vec<u64>,
     /// Those with the most crashes come first.
     suspects: Vec<Suspect>,
 }
@@ -48,7 +55,14 @@ pub(crate) struct RecentFailures {
 impl RecentFailures {
     pub(super) fn new(time_ms: u64, totals: Totals) -> Self {
         let mark = Mark { time_ms, totals };
-        Self { older: mark, newer: mark, last_ms: time_ms, suspects: Vec::new() }
+        Self {
+            older: mark,
+            newer: mark,
+            last_ms: time_ms,
+            last_acknowledged: totals.acknowledged,
+            failed_jobs: Vec::new(),
+            suspects: Vec::new(),
+        }
     }
 
     /// Called for each failure or crash. `totals` do not have it yet.
@@ -62,18 +76,26 @@ impl RecentFailures {
             self.older = core::mem::replace(&mut self.newer, Mark { time_ms, totals });
         }
         self.last_ms = time_ms;
+        self.last_acknowledged = totals.acknowledged;
     }
 
-    /// Adds the new crashes of a job that has crashed before. `is_suspect` tells whether a job
-    /// still is one.
+    /// Called after `note`, for a failure.
+    pub(super) fn note_failed_job(&mut self, first_id: u64) {
+        self.failed_jobs.truncate(FAILED_JOBS_MAX - 1);
+        self.failed_jobs.insert(0, first_id);
+    }
+
+    /// Adds a crash of a job that has crashed before. `new.crashes` is the count of the shard,
+    /// which also knows the jobs that this list has lost. `is_suspect` tells whether a job still
+    /// is one.
     pub(super) fn note_suspect(&mut self, new: Suspect, is_suspect: impl Fn(u64) -> bool) {
-        let Suspect { id, is_dead, .. } = new;
+        let id = new.id;
         let earlier = self.suspects.iter().find(|suspect| suspect.id == id);
-        let crashes = earlier.map_or(1, |it| it.crashes).saturating_add(new.crashes);
+        let crashes = earlier.map_or(1, |it| it.crashes).saturating_add(1).max(new.crashes);
         let ran_alone = new.ran_alone || earlier.is_some_and(|it| it.ran_alone);
         self.suspects.retain(|suspect| suspect.id != id && (suspect.is_dead || is_suspect(suspect.id)));
         // A job that still runs matters more than a dead one.
-        self.suspects.insert(0, Suspect { id, crashes, is_dead, ran_alone });
+        self.suspects.insert(0, Suspect { crashes, ran_alone, ..new });
         self.suspects.sort_by_key(|suspect| (suspect.is_dead, core::cmp::Reverse(suspect.crashes)));
         self.suspects.truncate(SUSPECTS_MAX);
     }
@@ -91,6 +113,15 @@ impl RecentFailures {
             crashes: totals.crashes - before.crashes,
             acknowledged: totals.acknowledged - before.acknowledged,
         }
+    }
+
+    /// The acknowledgements after the last failure or crash.
+    pub(crate) fn acknowledged_since(&self, totals: Totals) -> u64 {
+        totals.acknowledged - self.last_acknowledged
+    }
+
+    pub(crate) fn failed_jobs(&self) -> &[u64] {
+        &self.failed_jobs
     }
 
     pub(crate) fn suspects(&self) -> &[Suspect] {
@@ -123,7 +154,7 @@ mod tests {
     #[test]
     fn a_new_suspect_displaces_the_dead_and_the_finished_ones() {
         let mut recent = RecentFailures::new(0, Totals::default());
-        let crash = |id, is_dead| Suspect { id, crashes: 1, is_dead, ran_alone: false };
+        let crash = |id, is_dead| Suspect { id, first_id: id, crashes: 1, is_dead, ran_alone: false };
         for id in 0..SUSPECTS_MAX as u64 {
             recent.note_suspect(crash(id, false), |_| true);
             recent.note_suspect(crash(id, id > 0), |_| true);

@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `failures.rs` | how many deliveries of each topic have failed recently |
+//! | `lock_returns.rs` | which jobs have returned because of a busy lock |
 //! | `summaries.rs` | how many messages each topic holds, and since when |
 //! | `throughput.rs` | how many messages each topic has passed on |
 //!
@@ -13,6 +14,7 @@
 //!   groups since.
 
 mod failures;
+mod lock_returns;
 mod summaries;
 mod throughput;
 
@@ -22,6 +24,7 @@ use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::queues::types::{GroupNumber, TopicNumber};
 pub(crate) use failures::Suspect;
+pub(crate) use lock_returns::LockReturn;
 use summaries::TopicSummaries;
 pub(crate) use summaries::{Amounts, Summary};
 use throughput::Throughput;
@@ -59,9 +62,11 @@ pub(crate) enum Counted<'a> {
     DeadLetter,
     /// A delivery has failed, or its consumer has vanished, or both.
     Failed {
+        first_id: u64,
         is_failure: bool,
         is_crash: bool,
     },
+    LockReturn(LockReturn),
 }
 
 #[derive(Default)]
@@ -101,8 +106,12 @@ impl Statistics {
                 Counted::Published => [&mut all.published, &mut one.published],
                 Counted::Redelivered => [&mut all.redelivered, &mut one.redelivered],
                 Counted::DeadLetter => [&mut all.dead_letters, &mut one.dead_letters],
-                Counted::Failed { is_failure, is_crash } => {
-                    return one.count_failure(now, is_failure, is_crash);
+                Counted::Failed { first_id, is_failure, is_crash } => {
+                    return one.count_failure(now, first_id, is_failure, is_crash);
+                }
+                Counted::LockReturn(returned) => {
+                    all.stuck_lock_returns += u64::from(returned.is_from_stuck_lock());
+                    return one.note_lock_return(returned);
                 }
                 Counted::Returned { started } => return one.count_run(now.saturating_sub(started)),
                 Counted::Acknowledged { group, messages, started } => {

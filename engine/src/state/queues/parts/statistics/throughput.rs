@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 
 use super::failures::{RecentFailures, Totals};
+use super::lock_returns::LockReturn;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
@@ -35,6 +36,8 @@ pub(crate) struct TopicThroughput {
     pub crashes: u64,
     /// `None` until the first failure or crash.
     pub recent: Option<Box<RecentFailures>>,
+    /// The return whose delay ends last.
+    pub lock_return: Option<Box<LockReturn>>,
     /// The shard time of the last change.
     pub changed_ms: u64,
     /// `None` until the first answer.
@@ -52,11 +55,25 @@ impl TopicThroughput {
     }
 
     /// Counts a delivery that was a failure, a crash, or both.
-    pub(super) fn count_failure(&mut self, now: u64, is_failure: bool, is_crash: bool) {
+    pub(super) fn count_failure(&mut self, now: u64, first_id: u64, is_failure: bool, is_crash: bool) {
         let totals = self.totals();
-        self.recent.get_or_insert_with(|| RecentFailures::new(now, totals).into()).note(now, totals);
+        let recent = self.recent.get_or_insert_with(|| RecentFailures::new(now, totals).into());
+        recent.note(now, totals);
+        if is_failure {
+            recent.note_failed_job(first_id);
+        }
         self.failures += u64::from(is_failure);
         self.crashes += u64::from(is_crash);
+    }
+
+    pub(super) fn note_lock_return(&mut self, new: LockReturn) {
+        if self
+            .lock_return
+            .as_ref()
+            .is_none_or(|old| old.due_ms <= new.due_ms || old.first_id == new.first_id)
+        {
+            self.lock_return = Some(new.into());
+        }
     }
 
     pub(super) fn count_run(&mut self, run_ms: u64) {

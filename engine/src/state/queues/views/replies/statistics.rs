@@ -11,7 +11,7 @@ use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::state::activity::Activity;
-use crate::state::queues::parts::statistics::{Amounts, Summary, TopicThroughput};
+use crate::state::queues::parts::statistics::{Amounts, Summary, Suspect, TopicThroughput};
 use crate::state::queues::types::TopicNumber;
 use crate::state::queues::views::View;
 use crate::state::read_context::{ReadContext, bounded_list, count, map};
@@ -125,8 +125,17 @@ impl View<'_> {
         fields.push((Reply::text("failures"), Reply::int(throughput.failures)));
         fields.push((Reply::text("crashes"), Reply::int(throughput.crashes)));
         fields.extend(
-            self.recent_failures(cx, throughput, topic).map(|recent| (Reply::text("recent"), recent)),
+            self.recent_failures(cx, throughput, name, topic).map(|recent| (Reply::text("recent"), recent)),
         );
+        let groups = topic.map_or(&[][..], |topic| self.topics.groups_of(topic));
+        let streaks = groups.iter().filter_map(|group| self.throttles.crash_streak(*group));
+        if let Some(crashes) = streaks.filter(|it| it.is_slowed()).map(|it| it.crashes).max() {
+            fields.push((Reply::text("crash_streak"), Reply::int(crashes.into())));
+        }
+        if let Some(last) = throughput.lock_return.as_deref().filter(|it| it.due_ms > cx.time) {
+            let job = map([("id", Reply::int(last.first_id)), ("delay", Reply::int(last.delay_ms))]);
+            fields.push((Reply::text("lock_return"), job));
+        }
         row
     }
 
@@ -134,27 +143,36 @@ impl View<'_> {
         &self,
         cx: &ReadContext<'_>,
         throughput: &TopicThroughput,
+        name: &Bytes,
         topic: Option<TopicNumber>,
     ) -> Option<Reply> {
         let recent = throughput.recent.as_deref()?;
         let (age_ms, counts) = (recent.age_ms(cx.time)?, recent.counts(throughput.totals()));
         let groups = topic.map_or(&[][..], |topic| self.topics.groups_of(topic));
-        let suspects = recent.suspects().iter();
-        let suspects =
-            suspects.filter(|it| it.is_dead || self.deliveries.is_suspect_in(groups, it.id)).map(|it| {
-                let fields = [
-                    ("id", Reply::int(it.id)),
-                    ("crashes", Reply::int(it.crashes.into())),
-                    ("is_dead", Reply::Int(it.is_dead.into())),
-                ];
-                map(fields.into_iter().chain(it.ran_alone.then_some(("ran_alone", Reply::Int(1)))))
-            });
+        // A dead suspect may have been redriven or removed since.
+        let is_current = |it: &&Suspect| {
+            if it.is_dead {
+                self.find_job(name, it.first_id).any(|message| self.messages.origin(message.id).is_some())
+            } else {
+                self.deliveries.is_suspect_in(groups, it.id)
+            }
+        };
+        let suspects = recent.suspects().iter().filter(is_current).map(|it| {
+            let fields = [
+                ("id", Reply::int(if it.is_dead { it.first_id } else { it.id })),
+                ("crashes", Reply::int(it.crashes.into())),
+                ("is_dead", Reply::Int(it.is_dead.into())),
+            ];
+            map(fields.into_iter().chain(it.ran_alone.then_some(("ran_alone", Reply::Int(1)))))
+        });
         Some(map([
             ("age", Reply::int(age_ms)),
             ("failures", Reply::int(counts.failures)),
             ("crashes", Reply::int(counts.crashes)),
             ("acknowledged", Reply::int(counts.acknowledged)),
             ("suspects", Reply::Array(suspects.collect())),
+            ("acknowledged_since", Reply::int(recent.acknowledged_since(throughput.totals()))),
+            ("jobs", Reply::Array(recent.failed_jobs().iter().copied().map(Reply::int).collect())),
         ]))
     }
 
