@@ -13,6 +13,7 @@ use super::reader::{Reader, bytes_in, field, number_in, rows_of};
 const RANDOM_DIGITS: usize = 32;
 /// A lock may be read this much later than the workers.
 const READS_APART_MS: u64 = 5000;
+const TICKS: &[u8] = b":ticks:";
 
 /// What one connection does under one name, in all shards.
 #[derive(Debug, Clone, Default)]
@@ -84,7 +85,7 @@ impl Worker {
     }
 
     /// `row` has the fields `node` and `client`.
-    fn has_connection_of(&self, row: &Reply) -> bool {
+    pub(super) fn has_connection_of(&self, row: &Reply) -> bool {
         self.client.is_some()
             && (self.node, self.client) == (number_in(row, "node"), number_in(row, "client"))
     }
@@ -109,11 +110,12 @@ impl Workers {
             }));
         }
         let mut all = Vec::from_iter(by_key.into_values());
-        all.retain(|worker| worker.topics.iter().any(|topic| scope.wants(topic)));
         for worker in &mut all {
             worker.topics.sort();
             worker.jobs.sort_by_key(|job| Reverse(job.age_ms));
         }
+        omit_schedules(&mut all);
+        all.retain(|worker| worker.topics.iter().any(|topic| scope.wants(topic)));
         // Steps of ten seconds keep the order of busy, healthy workers steady.
         all.sort_by_key(|worker| Reverse(worker.age_ms().unwrap_or(0) / 10_000));
         Self { all, has_more: list.has_more, failure: list.failure }
@@ -162,12 +164,31 @@ impl Workers {
     }
 }
 
+/// An app reads the ticks of its schedules without its name, which would look like a second worker.
+/// Their topic is `TOPIC:ticks:NAME`, or `TOPIC{TOPIC}:ticks:NAME` if TOPIC has no tag.
+fn omit_schedules(workers: &mut [Worker]) {
+    let (apps, others): (Vec<_>, Vec<_>) = workers.iter_mut().partition(|worker| worker.slots.is_some());
+    let holds_ticks = |topic: &[u8]| {
+        let ends = topic.windows(TICKS.len()).enumerate().filter(|(_, part)| *part == TICKS);
+        ends.map(|(end, _)| &topic[..end]).filter(|base| base.contains(&b'}')).any(|base| {
+            let half = &base[..base.len().saturating_sub(2) / 2];
+            let task = if base == [half, b"{", half, b"}"].concat() { half } else { base };
+            apps.iter().any(|app| app.serves(task))
+        })
+    };
+    for worker in others {
+        worker.topics.retain(|topic| !holds_ticks(topic));
+        let ticks = worker.jobs.extract_if(.., |job| holds_ticks(&job.topic)).count();
+        worker.leased = worker.leased.saturating_sub(ticks as u64);
+    }
+}
+
 fn text(reply: &Reply) -> Option<Bytes> {
     if let Reply::Bulk(text) = reply { Some(text.clone()) } else { None }
 }
 
 /// Reads the ID from an owner such as `shop/job-17-5f0c…`.
-fn job_in_owner(row: &Reply) -> Option<u64> {
+pub(super) fn job_in_owner(row: &Reply) -> Option<u64> {
     let owner =
         [bytes_in(row, "owner"), bytes_in(row, "waiter")].into_iter().find(|owner| !owner.is_empty())?;
     let own_part = str::from_utf8(owner).ok()?.rsplit('/').next()?;
@@ -182,12 +203,18 @@ pub(super) fn lock_in_reason(reason: &[u8]) -> Option<Bytes> {
     let [_, quoted @ .., _] = reason.strip_prefix(b"the lock ")?.strip_suffix(b" is busy")? else {
         return None;
     };
+    unescape(quoted)
+}
+
+/// Reads a name whose backslashes begin escapes.
+pub(super) fn unescape(quoted: &[u8]) -> Option<Bytes> {
     let (mut name, mut rest) = (Vec::new(), quoted);
     while let [byte, after @ ..] = rest {
         let hex = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
         let (byte, after) = match (byte, after) {
             (b'\\', [b'x', high, low, after @ ..]) => (hex(&[*high, *low])?, after),
             (b'\\', [b'n', after @ ..]) => (b'\n', after),
+            (b'\\', [b'r', after @ ..]) => (b'\r', after),
             (b'\\', [b't', after @ ..]) => (b'\t', after),
             (b'\\', [sign @ (b'\\' | b'"' | b'\''), after @ ..]) => (*sign, after),
             (b'\\', _) => return None,

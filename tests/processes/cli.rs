@@ -14,6 +14,7 @@ mod link;
 mod lock_descendants;
 mod lost_shard;
 mod node_limits;
+mod problem_causes;
 mod problems;
 mod readiness;
 mod show;

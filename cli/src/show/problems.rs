@@ -9,6 +9,8 @@ use quorate_inspection::problems::{
     ClusterState, Facts, Findings, Kind, LATE_MS, LateSchedule, Place, Problem, Text,
 };
 use quorate_inspection::{Scope, Topics, Workers};
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::pattern::matches_pattern;
 use serde_json::{Value, json};
 
 use super::node_state;
@@ -23,6 +25,8 @@ use crate::timed_reader::{LISTS_TIME_MAX, TimedReader};
 
 /// The topic of a schedule has its next tick, and perhaps that of an earlier rule.
 const TICKS_MAX: u64 = 2;
+/// The search for a lock that is held long begins with this many holders of each shard.
+const LOCKS_MAX: usize = 200;
 
 pub(super) async fn show(
     cluster: &mut Cluster,
@@ -73,14 +77,30 @@ pub(super) async fn show(
 
 async fn check(client: &Client, cluster: &ClusterState, pattern: &[u8], leaders: Vec<bool>) -> Findings {
     let reader = TimedReader::new(client, LISTS_TIME_MAX).with_leaders(&leaders);
-    let scope = Scope::find(&reader, pattern, leaders).await;
+    // The cause of a topic's trouble may be a lock or a worker that does not match.
+    let all = Scope::find(&reader, b"*", leaders.clone()).await;
+    let scope = if pattern == b"*" { all.clone() } else { Scope::find(&reader, pattern, leaders).await };
     let mut topics = scope.topics(&reader).await;
-    let (workers, lock_waits) = (Workers::read(&reader, &scope).await, scope.lock_waits(&reader).await);
+    let (mut workers, mut lock_waits) = (Workers::read(&reader, &all).await, all.lock_waits(&reader).await);
+    if pattern != b"*" && workers.has_more {
+        workers = Workers::read(&reader, &scope).await;
+    }
+    if pattern != b"*" && lock_waits.has_more {
+        lock_waits = scope.lock_waits(&reader).await;
+    }
+    let locks = &all.first_rows(&reader, b"LOCKS", "name", LOCKS_MAX).await;
     let late_schedules = take_schedules(client, &mut topics).await;
     let (topics, workers, lock_waits, late_schedules) = (&topics, &workers, &lock_waits, &late_schedules[..]);
-    Facts { cluster, topics, workers, lock_waits, late_schedules, may_show_reasons: true }
-        .check(&reader)
-        .await
+    let facts = Facts { cluster, topics, workers, locks, lock_waits, late_schedules, may_show_reasons: true };
+    let mut findings = facts.check(&reader).await;
+    findings.problems.retain(|problem| problem.kind != Kind::StuckLock || has_match(problem, pattern));
+    findings
+}
+
+/// Returns true if one of the topics or other names in a problem matches.
+fn has_match(problem: &Problem, pattern: &[u8]) -> bool {
+    let names = problem.text.parts.iter().filter(|part| part.is_name).map(|part| &part.text);
+    names.chain(&problem.topics).any(|name| matches_pattern(pattern, name, &mut { MATCH_WORK }))
 }
 
 /// Removes the topics of schedules, and returns the late ones.
@@ -113,6 +133,15 @@ fn first_job(problem: &Problem) -> Option<(&Bytes, u64)> {
     })
 }
 
+/// The state of the jobs that a problem names first.
+fn first_state(problem: &Problem) -> &'static str {
+    let state = problem.text.parts.iter().find_map(|part| match part.place {
+        Some(Place::Jobs { state, .. }) => Some(state),
+        _ => None,
+    });
+    state.unwrap_or("ready")
+}
+
 fn describe(problem: &Problem) -> Value {
     let name = |name: &Bytes| json(&Reply::Bulk(name.clone()));
     json!({
@@ -134,13 +163,19 @@ fn suggest(hints: &Hints<'_>, problem: &Problem) {
     }
     match problem.kind {
         Kind::Crashes => {}
-        Kind::Failures => hints.suggest("to see the reasons", "job list", &topic, &[("state", b"delayed")]),
+        Kind::Failures | Kind::UnreadMessages | Kind::DeadLetters => {
+            hints.suggest(
+                "to see the reasons",
+                "job list",
+                &topic,
+                &[("state", first_state(problem).as_bytes())],
+            );
+        }
         Kind::StuckLock => hints.suggest("to see holders and waiters", "show locks", &[], &[]),
         Kind::BlockedWorkers | Kind::FullWorkers | Kind::NoWorker | Kind::LateJobs | Kind::LateSchedule => {
             hints.suggest("to see the workers", "show workers", &[], &[]);
         }
-        Kind::DeadLetters => hints.suggest("to see the reasons", "job list", &topic, &[("state", b"dead")]),
-        Kind::RefusedWrites | Kind::ClosedClients | Kind::Capacity => {
+        Kind::RefusedWrites | Kind::FullHistory | Kind::ClosedClients | Kind::Capacity => {
             hints.suggest("to see what uses the room", "show usage", &[], &[]);
         }
         Kind::RefusedClients

@@ -1,15 +1,14 @@
-//! The problems of jobs that wait: late ones, overdue schedules, and dead letters.
+//! The problems of jobs that wait: late ones, and overdue schedules.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_protocol::op::DEAD_LETTERS;
 use quorate_protocol::reply::Reply;
 
 use super::facts::{Facts, LateSchedule};
 use super::problem::{Kind, Problem, SEPARATE_MAX};
-use super::text::{LATE_MS, Place, Text, over, plural, topic_of};
+use super::text::{LATE_MS, Place, Text, over, topic_of};
 use crate::reader::{bytes_in, field, number_in, rows_of};
 use crate::workers::Worker;
 
@@ -20,27 +19,29 @@ const FILLED_PERCENT_MIN: usize = 40;
 pub(super) struct LateTopic<'a> {
     pub(super) place: Place,
     pub(super) has_consumer: bool,
+    /// The number of its running jobs.
+    pub(super) leased: u64,
     /// Its workers that have declared their slots, if they are all full.
     pub(super) full_workers: Vec<&'a Worker>,
     /// The same workers, if none has a job or asks for one.
     pub(super) idle_workers: Vec<&'a Worker>,
 }
 
-fn count(row: &Reply, name: &str) -> u64 {
+pub(super) fn count(row: &Reply, name: &str) -> u64 {
     number_in(row, name).unwrap_or(0)
 }
 
-fn has_consumer(group: &Reply) -> bool {
+pub(super) fn has_consumer(group: &Reply) -> bool {
     ["consumers", "subscriptions", "waiting", "unacknowledged"].iter().any(|name| count(group, name) > 0)
 }
 
-fn is_late(group: &Reply) -> bool {
+pub(super) fn is_late(group: &Reply) -> bool {
     // Nobody has chosen the hold by crashes.
     let is_held = count(group, "paused") > 0 || !matches!(bytes_in(group, "held_by"), b"" | b"crashes");
     count(group, "ready") > 0 && count(group, "age") >= LATE_MS && !is_held
 }
 
-fn groups(topic: &Reply) -> &[Reply] {
+pub(super) fn groups(topic: &Reply) -> &[Reply] {
     rows_of(field(topic, "groups"))
 }
 
@@ -62,7 +63,11 @@ pub(super) fn late_topics<'a>(facts: &Facts<'a>) -> Vec<LateTopic<'a>> {
         let full_workers = workers.filter(|_| are_full).collect();
         let name = (groups(row).len() > 1).then(|| Bytes::copy_from_slice(bytes_in(group, "group")));
         let place = Place::Jobs { topic, state: "ready", group: name };
-        late.push((count(group, "age"), LateTopic { place, has_consumer, full_workers, idle_workers }));
+        let leased = count(group, "unacknowledged");
+        late.push((
+            count(group, "age"),
+            LateTopic { place, has_consumer, leased, full_workers, idle_workers },
+        ));
     }
     late.sort_by_key(|(age_ms, _)| Reverse(*age_ms));
     late.into_iter().map(|(_, topic)| topic).collect()
@@ -93,7 +98,6 @@ pub(super) fn check(facts: &Facts<'_>, late: Vec<LateTopic<'_>>) -> Vec<Problem>
     let advice = "Their workers are behind. If the backlog does not shrink, add workers, or look at the jobs that they have.";
     problems.extend(of_topics(Kind::LateJobs, "Jobs are late in ", &others, advice));
     problems.extend(late_schedules(facts.late_schedules));
-    problems.extend(dead_letters(&facts.topics.list.rows));
     problems
 }
 
@@ -155,33 +159,4 @@ fn late_schedules(late: &[LateSchedule]) -> Option<Problem> {
         text,
         "A schedule runs only while a worker that declares it does. Start one.",
     ))
-}
-
-/// A topic stands for its queue `TOPIC.dlq`. Another dead-letter queue stands for itself, because
-/// several topics may share it, and QSTATS gives only its length.
-fn dead_letters(rows: &[Reply]) -> Option<Problem> {
-    let (dlqs, topics): (Vec<&Reply>, Vec<&Reply>) = rows.iter().partition(|row| count(row, "is_dlq") > 0);
-    let mut dlqs = BTreeMap::from_iter(dlqs.into_iter().map(|dlq| (bytes_in(dlq, "topic"), dlq)));
-    let lengths = BTreeSet::from_iter(dlqs.values().map(|dlq| count(dlq, "messages")));
-    let is_handled = |dlq: &Reply| {
-        !groups(dlq).is_empty() && groups(dlq).iter().all(|it| has_consumer(it) && !is_late(it))
-    };
-    let mut found = Vec::new();
-    for row in topics.into_iter().filter(|row| count(row, "dead") > 0) {
-        let (topic, dead) = (bytes_in(row, "topic"), count(row, "dead"));
-        let name = [topic, DEAD_LETTERS].concat();
-        let is_own = dlqs.get(&name[..]).is_some_and(|dlq| count(dlq, "messages") == dead);
-        let own = if is_own { dlqs.remove(&name[..]) } else { None };
-        if !own.map_or(lengths.contains(&dead), is_handled) {
-            found.push((topic, dead));
-        }
-    }
-    found.extend(
-        dlqs.iter().filter(|(_, dlq)| !is_handled(dlq)).map(|(name, dlq)| (*name, count(dlq, "messages"))),
-    );
-    found.retain(|(_, dead)| *dead > 0);
-    found.sort_by_key(|(topic, dead)| (Reverse(*dead), *topic));
-    let start = format!("{} in ", plural(found.iter().map(|(_, dead)| dead).sum(), "dead letter"));
-    let places = Vec::from_iter(found.iter().map(|(topic, _)| Place::jobs(topic, "dead")));
-    of_topics(Kind::DeadLetters, &start, &places, "Read their reasons, and retry or remove them.")
 }

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_protocol::reply::Reply;
 
 use super::backlogs::LateTopic;
+use super::facts::Facts;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
-use super::recent::Recent;
 use super::text::{Place, Text, topic_of};
-use crate::reader::{Reader, bytes_in, number_in, page, words};
+use crate::reader::{Reader, bytes_in, field, number_in, page, words};
 
 /// The reason of a job whose worker has not renewed its lease.
 const LEASE_ENDED: &[u8] = b"the lease has ended without an answer";
@@ -39,14 +40,18 @@ impl End {
 
 pub(super) async fn check(
     reader: &impl Reader,
-    recent: &[Recent<'_>],
+    facts: &Facts<'_>,
     late: &mut Vec<LateTopic<'_>>,
 ) -> Option<Problem> {
     let all = late.iter().flat_map(|topic| &topic.idle_workers);
     let workers =
         BTreeMap::from_iter(all.map(|worker| ((&worker.name, worker.node, worker.client), *worker)));
     let workers = Vec::from_iter(workers.into_values());
-    let served = recent.iter().filter(|it| workers.iter().any(|worker| worker.serves(it.topic)));
+    // The failure of the job may be long ago, or under another leader.
+    let served = facts.topics.list.rows.iter().filter(|row| {
+        number_in(row, "messages") > Some(0)
+            && workers.iter().any(|worker| worker.serves(bytes_in(row, "topic")))
+    });
     // Without such a job, the workers may only be between two deliveries.
     let (end, topic, id) = hung_job(reader, served.collect()).await?;
     let (subject, predicate) = match workers.len() {
@@ -80,10 +85,12 @@ pub(super) async fn check(
 }
 
 /// Finds the job with the most failures among those whose last delivery had such an end.
-async fn hung_job<'a>(reader: &impl Reader, mut topics: Vec<&Recent<'a>>) -> Option<(End, &'a [u8], u64)> {
-    topics.sort_by_key(|it| std::cmp::Reverse(it.failures));
+async fn hung_job<'a>(reader: &impl Reader, mut topics: Vec<&'a Reply>) -> Option<(End, &'a [u8], u64)> {
+    topics.sort_by_key(|row| {
+        std::cmp::Reverse((number_in(field(row, "recent"), "failures"), number_in(row, "failures")))
+    });
     let mut found = Vec::new();
-    for topic in topics.iter().take(SEARCHED_TOPICS_MAX).map(|it| it.topic) {
+    for topic in topics.iter().take(SEARCHED_TOPICS_MAX).map(|row| bytes_in(row, "topic")) {
         let request = words(&[b"PEEK", topic, b"CURSOR", b"0", b"COUNT", b"20", b"MAXBODY", b"0"]);
         let (jobs, _) = page(reader.read(request).await).unwrap_or_default();
         found.extend(jobs.iter().filter_map(|job| {

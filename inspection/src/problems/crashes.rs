@@ -13,39 +13,58 @@ use super::backlogs::LateTopic;
 use super::facts::Facts;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::recent::Recent;
-use super::text::{Place, Text, plural, topic_of};
+use super::text::{LATE_MS, Place, Text, plural, topic_of};
 
 /// A job that a worker has survived can have been in two crashes of other jobs.
 const CRASHES_MIN: u64 = 3;
 /// Nearly all jobs of a task must fail for so many to die of crashes within minutes.
 const DEAD_OF_TASK_MIN: usize = 3;
+/// The topics of one crash may note it this much apart.
+const SAME_CRASH_MS: u64 = 5000;
 
 fn dead(recent: &Recent<'_>) -> usize {
     recent.suspects.iter().filter(|suspect| suspect.is_dead).count()
 }
 
 fn is_crashing(recent: &Recent<'_>) -> bool {
-    recent.suspects.iter().any(|suspect| suspect.is_dead || suspect.crashes >= CRASHES_MIN)
+    recent.crash_streak.is_some() || recent.suspects.iter().any(|it| it.is_dead || it.crashes >= CRASHES_MIN)
 }
 
 /// Returns true if the task is to blame, not one of its jobs.
 fn crashes_with_each_job(recent: &Recent<'_>) -> bool {
     let repeated = recent.suspects.iter().filter(|it| it.is_dead || it.crashes >= CRASHES_MIN).count();
-    dead(recent) >= DEAD_OF_TASK_MIN || (repeated > 1 && recent.acknowledged == 0)
+    let of_one_job = recent.suspects.iter().map(|it| it.crashes).max();
+    dead(recent) >= DEAD_OF_TASK_MIN
+        || (repeated > 1 && recent.acknowledged == 0)
+        || recent.crash_streak > of_one_job
 }
 
-/// Returns true if other suspects wait behind the worst one, and nothing shows that they are sound.
-fn may_crash_with_each_job(recent: &Recent<'_>) -> bool {
-    recent.suspects.len() > 1 && recent.acknowledged == 0
+/// Returns true if the topic still has jobs that crash their workers.
+fn has_guilty_jobs(recent: &Recent<'_>) -> bool {
+    let has_live_suspect = recent.suspects.iter().any(|it| !it.is_dead);
+    has_live_suspect || recent.crash_streak.is_some() || (crashes_with_each_job(recent) && !recent.is_over())
 }
 
 /// Returns true if the next worker will crash too.
 fn lasts(recent: &Recent<'_>) -> bool {
-    !recent.is_paused && (crashes_with_each_job(recent) || recent.suspects.iter().any(|it| !it.is_dead))
+    !recent.is_paused && has_guilty_jobs(recent)
+}
+
+fn is_over(recent: &Recent<'_>) -> bool {
+    recent.age_ms >= LATE_MS && !has_guilty_jobs(recent)
 }
 
 pub(super) fn check(facts: &Facts<'_>, all: &[Recent<'_>], late: &mut Vec<LateTopic<'_>>) -> Vec<Problem> {
-    let all = Vec::from_iter(all.iter().filter(|it| it.crashes > 0 || is_crashing(it)));
+    // A topic whose crashes have ended cannot explain later ones.
+    let ended_ms = all.iter().filter(|it| is_crashing(it) && !lasts(it)).map(|it| it.age_ms).min();
+    let (later, earlier) = all
+        .iter()
+        .filter(|it| it.crashes > 0 || is_crashing(it))
+        .partition(|it| Some(it.age_ms + SAME_CRASH_MS) < ended_ms);
+    [later, earlier].into_iter().flat_map(|topics| check_incident(facts, topics, late)).collect()
+}
+
+fn check_incident(facts: &Facts<'_>, all: Vec<&Recent<'_>>, late: &mut Vec<LateTopic<'_>>) -> Vec<Problem> {
     if in_one_shard(facts, all.iter().map(|it| it.topic)) {
         return check_topics(all, true, late);
     }
@@ -78,7 +97,7 @@ fn check_topics(
     late: &mut Vec<LateTopic<'_>>,
 ) -> Vec<Problem> {
     let mut guilty = Vec::from_iter(interrupted.iter().copied().filter(|it| is_crashing(it)));
-    interrupted.retain(|it| it.crashes > 0);
+    interrupted.retain(|it| it.crashes > 0 || it.crash_streak.is_some());
     let is_proven = |recent: &&Recent<'_>| recent.suspects.iter().any(|it| it.ran_alone);
     let has_proof = guilty.iter().any(is_proven);
     if has_proof && !is_isolated {
@@ -88,7 +107,8 @@ fn check_topics(
         vec![undecided(interrupted, guilty.iter().any(|it| lasts(it)))]
     } else {
         guilty.sort_by_key(|it| {
-            Reverse((dead(it), is_proven(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
+            let most_crashes = it.suspects.first().map(|it| it.crashes);
+            Reverse((dead(it), is_proven(it), it.crash_streak, it.acknowledged == 0, most_crashes))
         });
         // Without a dead job, the others may only have run beside the first one.
         guilty.truncate(guilty.iter().filter(|it| dead(it) > 0).count().clamp(1, SEPARATE_MAX));
@@ -125,6 +145,7 @@ fn undecided(mut topics: Vec<&Recent<'_>>, lasts: bool) -> Problem {
     };
     Problem {
         topics: places.iter().map(topic_of).collect(),
+        is_over: topics.iter().all(|it| is_over(it)),
         advises_pause: lasts && topics.first().is_some_and(|it| !it.is_paused),
         ..Problem::new(Kind::Crashes, text, advice)
     }
@@ -133,7 +154,7 @@ fn undecided(mut topics: Vec<&Recent<'_>>, lasts: bool) -> Problem {
 fn decided(guilty: &[&Recent<'_>], interrupted: &[&Recent<'_>]) -> Vec<Problem> {
     let bystanders = interrupted.iter().filter(|it| !guilty.iter().any(|own| own.topic == it.topic));
     let bystanders = Vec::from_iter(bystanders.map(|it| Place::jobs(it.topic, "ready")));
-    let mut problems = Vec::from_iter(guilty.iter().filter_map(|recent| crash(recent)));
+    let mut problems = Vec::from_iter(guilty.iter().map(|recent| crash(recent)));
     if let Some(first) = problems.first_mut().filter(|_| !bystanders.is_empty()) {
         let text = std::mem::take(&mut first.text);
         first.text = text
@@ -145,40 +166,55 @@ fn decided(guilty: &[&Recent<'_>], interrupted: &[&Recent<'_>]) -> Vec<Problem> 
     problems
 }
 
-fn crash(recent: &Recent<'_>) -> Option<Problem> {
-    let (topic, worst) = (recent.topic, recent.suspects.first()?);
-    let workers = plural(worst.crashes, "worker");
-    let (text, advice) = if crashes_with_each_job(recent) {
-        let certainty = if worst.is_dead { "" } else { "probably " };
-        let text = Text::of("The jobs of ").topic(topic, if worst.is_dead { "dead" } else { "ready" });
-        let text = text.words(format!(" {certainty}crash their workers, one after the other. For example, "));
-        let advice = if recent.is_paused {
-            "Repair its handler, or give it more memory. Then resume the topic, which is paused."
-        } else {
-            "Pause this topic, so that the other tasks can run. Then repair its handler, or give it more memory."
-        };
-        (text.job(topic, worst.id).words(format!(" has ended {workers}.")), advice)
-    } else if worst.is_dead {
-        let text = Text::of("The ").job(topic, worst.id).words(" of ").topic(topic, "dead");
-        let advice = "Find out why, before you retry it. The workers' last output or exit code may tell.";
-        (text.words(format!(" has crashed {workers}, and is now a dead letter.")), advice)
-    } else {
-        let text = Text::of("The ").job(topic, worst.id).words(" of ").topic(topic, "ready");
-        let text = text.words(format!(" probably crashes its worker: {workers} have vanished with it."));
-        if may_crash_with_each_job(recent) && !recent.is_paused {
-            let advice = "Pause this topic, so that the other tasks can run. If only this job is bad, remove it, and resume \
-                          the topic. Otherwise repair the handler, or give it more memory.";
-            (text.words(" No job of this topic has finished since, so the others may do the same."), advice)
-        } else {
-            let advice = "Remove the job, unless it soon becomes a dead letter. Workers without Quorate's libraries need MAXCRASHES 3 \
-                          on the topic for that.";
-            (text, advice)
+fn crash(recent: &Recent<'_>) -> Problem {
+    let topic = recent.topic;
+    let (mut text, advice) = match recent.suspects.first().filter(|_| !crashes_with_each_job(recent)) {
+        None => crashing_task(recent),
+        Some(job) if job.is_dead => {
+            let text = Text::of("The ").job(topic, job.id).words(" of ").topic(topic, "dead");
+            let advice = "Find out why, before you retry it. The workers' last output or exit code may tell.";
+            let workers = plural(job.crashes, "worker");
+            (text.words(format!(" has crashed {workers}, and is now a dead letter.")), advice)
+        }
+        Some(job) => {
+            let text = Text::of("The ").job(topic, job.id).words(" of ").topic(topic, "ready");
+            let advice = "Remove the job, unless it soon becomes a dead letter. Workers without Quorate's libraries \
+                          need MAXCRASHES 3 on the topic for that.";
+            let workers = plural(job.crashes, "worker");
+            (text.words(format!(" probably crashes its worker: {workers} have vanished with it.")), advice)
         }
     };
-    Some(Problem {
+    if let Some(crashes) = recent.crash_streak.filter(|_| !recent.is_paused) {
+        text = text
+            .words(format!(" After {crashes} crashes in a row, the topic is slowed until a job succeeds."));
+    }
+    Problem {
         topics: vec![Bytes::copy_from_slice(topic)],
-        advises_pause: !recent.is_paused
-            && (crashes_with_each_job(recent) || (!worst.is_dead && may_crash_with_each_job(recent))),
+        advises_pause: lasts(recent) && crashes_with_each_job(recent),
+        is_over: is_over(recent),
         ..Problem::new(Kind::Crashes, recent.add_age(text, "crash"), advice)
-    })
+    }
+}
+
+fn crashing_task(recent: &Recent<'_>) -> (Text, &'static str) {
+    let (topic, worst) = (recent.topic, recent.suspects.first());
+    let is_proven = worst.is_some_and(|it| it.is_dead);
+    let (verb, advice) = match (has_guilty_jobs(recent), recent.is_paused) {
+        (false, _) => ("have crashed", "If the handler is repaired, retry its dead letters."),
+        (true, true) => {
+            ("crash", "Repair its handler, or give it more memory. Then resume the topic, which is paused.")
+        }
+        (true, false) => (
+            "crash",
+            "Repair its handler, or give it more memory. To stop the restarts meanwhile, pause the topic.",
+        ),
+    };
+    let certainty = if is_proven { "" } else { "probably " };
+    let mut text = Text::of("The jobs of ").topic(topic, if is_proven { "dead" } else { "ready" });
+    text = text.words(format!(" {certainty}{verb} their workers, one after the other."));
+    if let Some(job) = worst {
+        let workers = plural(job.crashes, "worker");
+        text = text.words(" For example, ").job(topic, job.id).words(format!(" has ended {workers}."));
+    }
+    (text, advice)
 }

@@ -23,6 +23,8 @@ pub struct Facts<'a> {
     pub topics: &'a Topics,
     /// The workers of these topics.
     pub workers: &'a Workers,
+    /// The first rows of LOCKS.
+    pub locks: &'a List,
     /// The rows of LOCKWAITS.
     pub lock_waits: &'a List,
     /// The overdue schedules.

@@ -1,7 +1,7 @@
 //! Finds what is wrong in a cluster and its applications, for the status page and the command line.
 //!
 //! Invariants:
-//! - A cause comes before its victims: the order is that of `Kind`.
+//! - A cause comes before its victims: the order is that of `Problem::rank`.
 //! - The victims of one cause share one problem.
 //! - If something could not be checked, `Findings::limits` says so.
 
@@ -9,9 +9,13 @@ mod backlogs;
 mod blocked_workers;
 mod cluster;
 mod crashes;
+mod dead_letters;
 mod facts;
 mod failures;
+mod histories;
+mod lock_returns;
 mod locks;
+mod long_jobs;
 mod node_limits;
 mod problem;
 mod recent;
@@ -39,16 +43,19 @@ impl Facts<'_> {
     /// Finds the problems. Only for their details does it read more.
     pub async fn check(&self, reader: &impl Reader) -> Findings {
         let mut findings = Findings { problems: self.cluster.check_alone().problems, limits: self.limits() };
+        histories::check(self.cluster, &mut findings.problems);
         // Each check takes the late topics that its problems explain.
         let mut late = backlogs::late_topics(self);
         let recent = recent::of_topics(self);
         let crashes = crashes::check(self, &recent, &mut late);
         findings.problems.extend(failures::check(reader, self, &recent, !crashes.is_empty()).await);
         findings.problems.extend(crashes);
-        findings.problems.extend(blocked_workers::check(reader, &recent, &mut late).await);
+        findings.problems.extend(blocked_workers::check(reader, self, &mut late).await);
         findings.problems.extend(locks::check(reader, self, &mut late, &mut findings.limits).await);
+        findings.problems.extend(long_jobs::check(self, &mut late));
         findings.problems.extend(backlogs::check(self, late));
-        findings.problems.sort_by_key(|problem| problem.kind);
+        findings.problems.extend(dead_letters::check(reader, self).await);
+        findings.problems.sort_by_key(Problem::rank);
         findings
     }
 

@@ -16,6 +16,7 @@ pub enum Kind {
     WaitingReplica,
     RefusedWrites,
     RefusedClients,
+    FullHistory,
     Crashes,
     BlockedWorkers,
     StuckLock,
@@ -26,6 +27,7 @@ pub enum Kind {
     NoWorker,
     LateJobs,
     LateSchedule,
+    UnreadMessages,
     DeadLetters,
     Capacity,
     CatchUp,
@@ -41,6 +43,7 @@ impl Kind {
             Self::WaitingReplica => "waiting_replica",
             Self::RefusedWrites => "refused_writes",
             Self::RefusedClients => "refused_clients",
+            Self::FullHistory => "full_history",
             Self::Crashes => "crashes",
             Self::BlockedWorkers => "blocked_workers",
             Self::StuckLock => "stuck_lock",
@@ -51,6 +54,7 @@ impl Kind {
             Self::NoWorker => "no_worker",
             Self::LateJobs => "late_jobs",
             Self::LateSchedule => "late_schedule",
+            Self::UnreadMessages => "unread_messages",
             Self::DeadLetters => "dead_letters",
             Self::Capacity => "capacity",
             Self::CatchUp => "catch_up",
@@ -71,11 +75,25 @@ pub struct Problem {
     pub topics: Vec<Bytes>,
     /// True if the advice is to pause the first topic.
     pub advises_pause: bool,
+    /// True if the trouble seems to have ended, so that it explains no present one.
+    pub is_over: bool,
 }
 
 impl Problem {
     pub(super) fn new(kind: Kind, text: Text, advice: &str) -> Self {
-        Self { kind, text, advice: Text::of(advice), topics: Vec::new(), advises_pause: false }
+        Self {
+            kind,
+            text,
+            advice: Text::of(advice),
+            topics: Vec::new(),
+            advises_pause: false,
+            is_over: false,
+        }
+    }
+
+    /// A past trouble comes after the present ones, and before the dead letters that it has left.
+    pub(super) fn rank(&self) -> (Kind, Kind) {
+        (if self.is_over { Kind::UnreadMessages } else { self.kind }, self.kind)
     }
 }
 

@@ -91,11 +91,15 @@ impl Text {
     }
 
     pub(super) fn worker(self, worker: &Worker) -> Self {
-        let table = Place::Table("workers", None);
+        // `workers.js` gives its rows these keys.
+        let row = |key| Place::Table("workers", key);
         match (&worker.name, worker.node, worker.client) {
-            (Some(name), ..) => self.name(name, Some(table)),
-            (None, Some(node), Some(client)) => self.link(format!("client {client} of node {node}"), table),
-            (None, ..) => self.link("without a name", table),
+            (Some(name), ..) => self.name(name, Some(row(Some(name.clone())))),
+            (None, Some(node), Some(client)) => {
+                let key = format!("client {client} of node {node}");
+                self.link(key.clone(), row(Some(key.into())))
+            }
+            (None, ..) => self.link("without a name", row(None)),
         }
     }
 

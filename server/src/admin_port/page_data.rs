@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_inspection::problems::{ClusterState, Facts, Kind, Problem};
-use quorate_inspection::{List, Workers};
+use quorate_inspection::problems::{ClusterState, Facts, Kind, LateSchedule, Problem};
+use quorate_inspection::{List, Scope, Topics, Workers};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -30,26 +30,67 @@ const DETAILS_TIME_MAX_US: u64 = 1_000_000;
 /// The same holds for the lists of many shards, or under the many prefixes of a user.
 const LISTS_TIME_MAX_US: u64 = 3_000_000;
 
+/// The topics and locks of one scope.
+struct Lists {
+    /// Without the topics of schedules.
+    topics: Topics,
+    schedules: Vec<Value>,
+    late_schedules: Vec<LateSchedule>,
+    locks: List,
+    waits: List,
+}
+
+impl Lists {
+    async fn read(query: &Query<'_>, reader: &TimedReader<'_>, scope: &Scope) -> Self {
+        let (mut topics, locks, waits) = tokio::join!(
+            scope.topics(reader),
+            scope.first_rows(reader, b"LOCKS", "name", ROWS_MAX),
+            scope.lock_waits(reader),
+        );
+        let (schedules, late_schedules) = schedules::take(query, &mut topics.list.rows, ROWS_MAX).await;
+        Self { topics, schedules, late_schedules, locks, waits }
+    }
+
+    /// Adds the rows that these lists lack, because they have ended at their limit.
+    fn complete(&mut self, other: &Self) {
+        for (own, other, name) in [
+            (&mut self.topics.list, &other.topics.list, "topic"),
+            (&mut self.locks, &other.locks, "name"),
+            (&mut self.waits, &other.waits, "name"),
+        ] {
+            let known = BTreeSet::from_iter(own.rows.iter().map(|row| bytes_of(field(row, name))));
+            let missing = other.rows.iter().filter(|row| !known.contains(bytes_of(field(row, name))));
+            let missing = Vec::from_iter(missing.cloned());
+            own.rows.extend(missing);
+        }
+    }
+}
+
+/// The pattern chooses the rows of the tables. The problems come from everything that the viewer
+/// may read, because a cause and its victims need not have similar names.
 pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history: &History) -> String {
-    let (reader, scope) = (TimedReader::new(query, LISTS_TIME_MAX_US), query.scope(pattern));
-    let (mut topics, workers, mut locks, mut waits) = tokio::join!(
-        scope.topics(&reader),
-        Workers::read(&reader, &scope),
-        scope.first_rows(&reader, b"LOCKS", "name", ROWS_MAX),
-        scope.lock_waits(&reader),
-    );
-    let (schedules, late_schedules) = schedules::take(query, &mut topics.list.rows, ROWS_MAX).await;
+    let (reader, scope) = (TimedReader::new(query, LISTS_TIME_MAX_US), query.scope(b"*"));
+    let read_matching = async {
+        if pattern == b"*" { None } else { Some(Lists::read(query, &reader, &query.scope(pattern)).await) }
+    };
+    let (mut all, matching, workers) =
+        tokio::join!(Lists::read(query, &reader, &scope), read_matching, Workers::read(&reader, &scope));
+    if let Some(matching) = &matching {
+        all.complete(matching);
+    }
     let cluster = cluster_state(query, node).await;
     let facts = Facts {
         cluster: &cluster,
-        topics: &topics,
+        topics: &all.topics,
         workers: &workers,
-        lock_waits: &waits,
-        late_schedules: &late_schedules,
+        locks: &all.locks,
+        lock_waits: &all.waits,
+        late_schedules: &all.late_schedules,
         may_show_reasons: node.has_full_access,
     };
     let findings = facts.check(&TimedReader::new(query, POLLED_TIME_MAX_US)).await;
 
+    let Lists { mut topics, schedules, mut locks, mut waits, .. } = matching.unwrap_or(all);
     topics.list.has_more |= keep_urgent_topics(&mut topics.list.rows, &findings.problems);
     topics.list.rows.iter_mut().for_each(put_oldest_groups_first);
     locks.rows.sort_by(|a, b| name_of(a).cmp(name_of(b)));
@@ -74,7 +115,7 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         "problems": Vec::from_iter(findings.problems.iter().map(problems::describe)),
         "limits": findings.limits,
         "topics": first_rows(&topics.list, 2 * ROWS_MAX),
-        "workers": problems::describe_workers(&workers, ROWS_MAX),
+        "workers": problems::describe_workers(&workers, pattern, ROWS_MAX),
         "schedules": schedules,
         "locks": first_rows(&locks, ROWS_MAX),
         "waits": first_rows(&waits, ROWS_MAX),

@@ -2,6 +2,8 @@
 
 use quorate_inspection::problems::{Part, Place, Problem, Text};
 use quorate_inspection::{LeasedJob, Worker, Workers};
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -34,7 +36,8 @@ fn describe_part(part: &Part) -> Value {
     json!({ "text": text, "is_name": part.is_name, "place": place })
 }
 
-pub(super) fn describe_workers(workers: &Workers, rows_max: usize) -> Value {
+/// Describes the workers whose name or one of whose topics matches.
+pub(super) fn describe_workers(workers: &Workers, pattern: &[u8], rows_max: usize) -> Value {
     if let Some(failure) = &workers.failure {
         return to_json(&Reply::Error(failure.clone().into()), 0);
     }
@@ -52,6 +55,12 @@ pub(super) fn describe_workers(workers: &Workers, rows_max: usize) -> Value {
             "jobs": Vec::from_iter(worker.jobs.iter().take(JOBS_MAX).map(job)),
         })
     };
-    let rows = Vec::from_iter(workers.all.iter().take(rows_max).map(row));
-    json!({ "rows": rows, "has_more": workers.has_more || workers.all.len() > rows_max })
+    let mut work = MATCH_WORK;
+    let mut matching = workers.all.iter().filter(|worker| {
+        let mut names = worker.name.iter().chain(&worker.topics);
+        pattern == b"*" || names.any(|name| matches_pattern(pattern, name, &mut work))
+    });
+    let rows = Vec::from_iter(matching.by_ref().take(rows_max).map(row));
+    let has_more = matching.next().is_some() || workers.has_more || work == 0;
+    json!({ "rows": rows, "has_more": has_more })
 }

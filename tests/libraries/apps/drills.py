@@ -55,6 +55,49 @@ class Drills(Stage):
         self.assertEqual((len(app.wait_for("began", 31, topic=sick)), app.events("log")), (31, []))
         self.assertEqual(self.cluster.call("GET", mails), "9")
 
+    def test_drill_jobs_return_from_a_lock_that_no_job_holds(self) -> None:
+        sick, healthy, lock = self.topics(3, "{one}")
+        self.hold(lock, "script")
+        self.submit(sick, f"lock {lock}", count=20)
+        self.start(sick, healthy, defaults={"lock_wait_ms": 200})
+        self.check_goes_on(healthy)
+        self.assertIn(f'"{lock}", which "script"', self.first_problem("stuck_lock", sick)["text"])
+
+    def test_drill_a_handler_hangs_at_its_own_concurrency(self) -> None:
+        sick, healthy = self.topics(2)
+        job = self.submit(sick, "gate never")
+        self.submit(sick, "pass", count=20)
+        self.start({"topic": sick, "concurrency": 1}, healthy, concurrency=4)
+        self.check_goes_on(healthy)
+        self.first_problem("late_jobs", sick)
+        poll("the job", lambda: self.first_problem("late_jobs", sick)["job"] == {"topic": sick, "id": job})
+
+    def test_drill_a_killed_worker_leaves_its_lock(self) -> None:
+        sick, lock = self.topics(2, "{one}")
+        task = {"topic": sick, "lease_ms": 600_000}
+        job = self.submit(sick, f"hold {lock} gate never")
+        killed = self.start(task)
+        self.until_lock(lock, "holding", 1)
+        killed.kill()
+        self.until(sick, unacknowledged=0)
+        self.submit(sick, "pass", count=5)
+        app = self.start(task)
+        problem = self.first_problem("stuck_lock", sick)
+        self.assertEqual(problem["job"], {"topic": sick, "id": job})
+        self.assertNotIn(_name_of(app), problem["text"])
+
+    def test_drill_a_job_leaves_a_message_unread(self) -> None:
+        orders, healthy = self.topics(2)
+        job = self.submit(orders, "pass")
+        self.cluster.call("QSIGNAL", orders, job, "late", 'json:"hello"', "INBOX")
+        self.submit(orders, "reject")
+        self.start(orders, healthy)
+        self.check_goes_on(healthy)
+        self.until(f"{orders}.dlq", messages=2)
+        self.assertRegex(self.first_problem("unread_messages", orders)["text"], "^1 dead letter with")
+        _, others = self.cluster.problems(self.cluster.nodes[0], self.login)
+        self.assertRegex(others["text"], "^1 dead letter in")
+
     def check_one_job_crashes(self, sick: str, slow: str, *quick: str) -> None:
         job = self.submit(sick, "crash")
         self.submit(slow, "nap 2000")

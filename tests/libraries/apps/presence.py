@@ -35,6 +35,16 @@ class Presence(Stage):
         self.assertEqual([self.consumers(topic) for topic in topics], [1] * 5)
         self.assertEqual(app.events("log"), [])
 
+    def test_an_app_with_schedules_is_one_worker(self) -> None:
+        topics = sorted(self.topics(1) + self.topics(1, "{one}"))
+        self.start_idle(*({"topic": topic, "every_ms": 3_600_000} for topic in topics))
+        self.until_served(*topics)
+        poll(
+            "both schedules", lambda: sum(":ticks:" in it for row in self.rows() for it in row["topics"]) == 2
+        )
+        workers = self.cluster.show("workers", self.cluster.nodes[0], self.login)
+        self.assertEqual([worker["topics"] for worker in workers], [topics])
+
     def test_a_listed_app_sends_nothing_while_it_is_idle(self) -> None:
         proxy, topics = self.use_proxy(RecordingProxy), self.topics(3)
         self.start_idle(*topics)

@@ -284,14 +284,16 @@ class Cluster:
         return f"{name}:{password}@"
 
     def problems(self, node: Node, login: str = "") -> list[dict[str, Any]]:
-        """Returns the list of `quorate show problems`. The default user is the administrator."""
+        return self.show("problems", node, login)
+
+    def show(self, subject: str, node: Node, login: str = "") -> list[dict[str, Any]]:
+        """Returns the list of `quorate show`. The default user is the administrator."""
         login = login or (":".join(node.login[1:]) + "@" if node.login else "")
         tool = str(Path(node.command[0]).with_name("quorate"))
         url = f"--url=quorate://{login}{node.address}"
-        problems: list[dict[str, Any]] = json.loads(
-            _output([tool, url, "--output=json", "show", "problems"])
-        )["problems"]
-        return problems
+        output = _output([tool, url, "--output=json", "show", subject])
+        rows: list[dict[str, Any]] = json.loads(output)[subject]
+        return rows
 
     def first_problem(self, kind: str, node: Node, login: str = "") -> dict[str, Any]:
         """Waits until the first problem is of this kind."""

@@ -54,7 +54,7 @@ fn a_stuck_lock_is_one_problem_with_its_job_its_worker_and_its_victims() {
     assert_eq!(problems[0]["job"]["id"].to_string(), held_id);
     let text = table(&mut monitor.quorate("show problems"));
     assert!(
-        text.contains(&format!("on the worker {ODD_NAME} has held")) && text.contains("lock_wait"),
+        text.contains(&format!("on the worker {ODD_NAME} has held")) && text.contains("So jobs are late"),
         "{text}"
     );
 
@@ -212,10 +212,10 @@ fn a_task_is_not_blamed_for_jobs_that_only_wait_behind_a_crashing_one() {
     let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].clone();
     let [text, advice] = ["text", "advice"].map(|field| problem[field].as_str().unwrap_or_default());
     assert!(
-        text.starts_with(&format!("The job {} of", ids[0])) && text.contains("may do the same"),
+        text.starts_with(&format!("The job {} of", ids[0])) && text.contains("the topic is slowed"),
         "{text}"
     );
-    assert!(advice.starts_with("Pause this topic") && advice.contains("remove it"), "{advice}");
+    assert!(advice.starts_with("Remove the job"), "{advice}");
 }
 
 #[test]

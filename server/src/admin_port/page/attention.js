@@ -18,11 +18,12 @@ import { element, hasFailed, quoted } from "./view.js";
 export const LATE_MS = 30_000;
 
 /**
- * For each kind of problem: the badge of its topics, the state of the jobs that it links to, and the badge of the
- * topics after the first, if these are only victims.
+ * For each kind of problem: the badge of its topics, the state of the jobs that it links to unless the problem has
+ * a link, and the badge of the topics after the first, if these are only victims.
  * @type {Record<string, [string, string, string?]>}
  */
 const MARKS = {
+  full_history: ["refuses jobs", "ready"],
   crashes: ["crashes", "ready", "interrupted"],
   blocked_workers: ["blocked workers", "ready"],
   stuck_lock: ["stuck lock", "leased"],
@@ -30,6 +31,7 @@ const MARKS = {
   full_workers: ["full workers", "ready"],
   no_worker: ["no worker", "ready"],
   late_jobs: ["late", "ready"],
+  unread_messages: ["unread messages", "dead"],
   dead_letters: ["dead letters", "dead"],
 };
 
@@ -50,7 +52,8 @@ function marksByTopic({ problems }) {
   for (const problem of problems) {
     const [cause, state, victim = cause] = MARKS[problem.kind] ?? [problem.kind, "ready"];
     for (const [at, topic] of problem.topics.entries()) {
-      const mark = { kind: at === 0 ? cause : victim, place: { topic, state } };
+      const linked = problem.text.find(({ place }) => place?.topic === topic && place.state)?.place;
+      const mark = { kind: at === 0 ? cause : victim, place: linked ?? { topic, state } };
       marks.set(topic, [...(marks.get(topic) ?? []), mark]);
     }
   }

@@ -23,6 +23,7 @@ import { showWorkers } from "./workers.js";
 
 const POLL_MS = 2000;
 const TYPING_PAUSE_MS = 200;
+const MARKED_MS = 3000;
 
 const filter = /** @type {HTMLInputElement} */ (byId("filter"));
 const wantedId = /** @type {HTMLInputElement} */ (byId("wanted-id"));
@@ -112,6 +113,12 @@ function goToSection() {
   section.scrollIntoView();
   const row = [...section.querySelectorAll("tr")].find(({ dataset }) => place.row && dataset.key === place.row);
   row?.scrollIntoView({ block: "center" });
+  row?.animate({ outline: ["2px solid", "2px solid transparent"], outlineOffset: ["-2px", "-2px"] }, MARKED_MS);
+  // The filter may hide the row. The first data without it lead here again.
+  if (place.row && !row && filter.value && last) {
+    [filter.value, last] = ["", undefined];
+    pollIn(0);
+  }
 }
 
 /** @type {(data: Data, filterText: string) => void} */
@@ -119,16 +126,15 @@ function showData(data, filterText) {
   const atMs = performance.now();
   showIdentity(data.identity);
   const queues = queuesOf(data);
-  const limits = filterText ? ["Only topics and locks that match the filter were checked."] : [];
   keepTableInPlace(() => {
-    const state = showCluster(data, [...limits, ...data.limits]);
+    const state = showCluster(data, data.limits);
     document.title = `${state} · Quorate node ${data.node}`;
   });
   showTraffic(data);
   showTopics(data, queues, filterText, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
-  showWorkers(data);
+  showWorkers(data, filterText);
   showSchedules(data);
-  showLocks(data);
+  showLocks(data, filterText);
   showUsage(data);
   if (!last) goToSection();
   last = { data, atMs };

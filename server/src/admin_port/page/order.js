@@ -22,7 +22,7 @@ byId("topics").addEventListener("pointerleave", () => (hasPointer = false));
 
 /** @type {(queue: Queue, before: Topic | undefined) => number} */
 function rankOf({ topic, problems }, before) {
-  if (problems.some(({ kind }) => kind !== "dead letters")) return RANKS.late;
+  if (problems.some(({ kind }) => !["dead letters", "unread messages"].includes(kind))) return RANKS.late;
   if (problems.length > 0) return RANKS.deadLetters;
   if (topic.groups.some(lacksWorker)) return RANKS.withoutWorker;
   const hadJobs = before !== undefined && topic.published > before.published;

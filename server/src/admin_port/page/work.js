@@ -112,7 +112,7 @@ export function showTopics(data, queues, filter, before, seconds) {
   const byName = new Map(earlier.map((topic) => [topic.topic, topic]));
   const titles = ["Topic", "State", "#Messages", ...GROUP_TITLES, "#In/s", "#Done/s", "#Failed/s", "#Dead letters"];
   const listed = new Map(queues.map((queue) => [queue.topic.topic, queue]));
-  showList("topics", data.topics, "No topics.", () => {
+  showList("topics", data.topics, filter ? "No topic matches the filter." : "No topics.", () => {
     const rows = rowOrder(queues, filter, byName).flatMap((key) => {
       const queue = listed.get(key);
       if (queue) return topicRows(queue, byName.get(key), seconds);
@@ -154,7 +154,7 @@ export function showSchedules(data) {
  * @type {(owner: string, user: import("./data.d.ts").LockUser | undefined) => Content[]}
  */
 function lockUser(owner, user) {
-  const worker = user?.worker ? [muted("on"), link({ section: "workers" }, name(user.worker))] : [];
+  const worker = user?.worker ? [muted("on"), link({ section: "workers", row: user.worker }, name(user.worker))] : [];
   if (!user || user.job === null) return [name(owner), ...worker];
   const { topic, job } = user;
   const title = topic === null ? [`job ${job}`] : [link({ topic, job: String(job) }, `job ${job}`), muted("of"), name(topic)];
@@ -186,8 +186,9 @@ function waitsOf(data) {
   return { rows: all, has_more: data.locks.has_more || !isDetailed || waiting > all.length };
 }
 
-/** @type {(data: Data) => void} */
-export function showLocks(data) {
+/** @type {(data: Data, filter: string) => void} */
+export function showLocks(data, filter) {
+  const matching = filter ? " that matches the filter" : "";
   const [details, waits] = [new Map(data.lock_details.map((lock) => [lock.name, lock])), waitsOf(data)];
   const waitingFor = new Map(hasFailed(waits) ? [] : waits.rows.map((wait) => [wait.waiter, wait.name]));
   /** @type {(wait: Wait, owner: string) => Content} */
@@ -200,7 +201,7 @@ export function showLocks(data) {
       ...(next === undefined ? [] : [muted("→ waits for"), name(next)]),
     );
   };
-  showList("waits", waits, "No request waits for a lock.", (rows) =>
+  showList("waits", waits, `No request waits for a lock${matching}.`, (rows) =>
     table(
       ["Owner", "For lock", "Held by", "#Wait time", "Mode", "From"],
       rows.map((wait) => {
@@ -208,15 +209,17 @@ export function showLocks(data) {
         const time = wait.standby ? muted(`${duration(Number(wait.waited))} (standby)`) : waited(wait.waited);
         return [line(...lockUser(wait.waiter, wait)), name(wait.name), holders, time, wait.mode, origin(wait)];
       }),
+      rows.map((wait) => wait.name),
     ),
   );
   // The locks with waiters come first, also if the list by name does not reach them.
   const contended = data.lock_details.filter((lock) => lock.waiting > 0);
   const first = contended.flatMap((lock) => lock.holders.map((holder) => ({ ...holder, name: lock.name })));
-  showList("locks", data.locks, "No lock is held.", (rows) =>
-    table(
+  showList("locks", data.locks, `No lock${matching} is held.`, (rows) => {
+    const holds = [...first, ...rows.filter((row) => !details.get(row.name)?.waiting)];
+    return table(
       ["Lock", "Owner", "#Held for", "#Waiters", "#Lease expires in", "#Fencing token", "Mode", "From"],
-      [...first, ...rows.filter((row) => !details.get(row.name)?.waiting)].map((hold) => {
+      holds.map((hold) => {
         const listed = hasFailed(waits) ? 0 : waits.rows.filter((wait) => wait.name === hold.name).length;
         const known = details.get(hold.name)?.waiting ?? (hasFailed(waits) || waits.has_more ? null : listed);
         const waiters = known === null ? muted("–") : amount(known);
@@ -224,6 +227,7 @@ export function showLocks(data) {
         const [owner, token] = [line(...lockUser(hold.owner, hold)), String(hold.token)];
         return [name(hold.name), owner, heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];
       }),
-    ),
-  );
+      holds.map((hold) => hold.name),
+    );
+  });
 }

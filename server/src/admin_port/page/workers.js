@@ -7,7 +7,10 @@ import { badge, count, element, line, muted, name, plural, roughly, showList, ta
 /** @typedef {import("./view.js").Content} Content */
 
 /** @type {(requester: { node: number | null, client: number | null }) => Content} */
-export const origin = ({ node, client }) => muted(node === null ? "unknown" : `node ${node}, client ${client}`);
+export function origin({ node, client }) {
+  if (node === null) return muted("unknown");
+  return muted(client === null ? `node ${node}, disconnected` : `node ${node}, client ${client}`);
+}
 
 /** @type {(worker: Worker) => Content} */
 function topicsOf({ topics, topic_count }) {
@@ -40,10 +43,13 @@ function cellsOf(worker) {
   ];
 }
 
-/** @type {(data: import("./data.d.ts").Data) => void} */
-export function showWorkers({ workers }) {
+/** @type {(data: import("./data.d.ts").Data, filter: string) => void} */
+export function showWorkers({ workers }, filter) {
   const titles = ["Worker", "#Slots", "#Leased", "#Oldest job", "Jobs", "Topics", "From"];
-  showList("workers", workers, "No worker is connected.", (rows) =>
-    table(titles, rows.map(cellsOf), rows.map((row) => `${row.node} ${row.client} ${row.worker}`)),
+  // The links of the problems have these keys.
+  /** @type {(worker: Worker) => string} */
+  const keyOf = ({ worker, node, client }) => worker ?? `client ${client} of node ${node}`;
+  showList("workers", workers, filter ? "No worker matches the filter." : "No worker is connected.", (rows) =>
+    table(titles, rows.map(cellsOf), rows.map(keyOf)),
   );
 }

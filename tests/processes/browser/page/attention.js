@@ -44,15 +44,15 @@ async function createProblems(client) {
 async function problemsComeFirst(page, { stuck, late, grouped, failing, shared }) {
   for (const topic of [stuck, late, grouped]) await sees(page, "#verdict", topic);
   const names = (await rowNames(page)).filter((name) => !name.includes("\n"));
-  assert.deepEqual(new Set(names.slice(0, 3)), new Set([stuck, late, grouped]));
-  assert.deepEqual(new Set(names.slice(3, 5)), new Set([failing, shared]));
+  assert.deepEqual(new Set(names.slice(0, 4)), new Set([stuck, late, grouped, "reserve"]));
+  assert.deepEqual(new Set(names.slice(4, 6)), new Set([failing, shared]));
   assert(!names.includes(`${failing}.dlq`));
   for (const [topic, problem] of [[stuck, "no worker"], [grouped, "no worker"], [late, "late"], [failing, "dead letters"]]) {
     assert.equal((await rowOf(page, "topics", topic)).State, problem);
   }
   assert.equal((await rowOf(page, "topics", failing))["Dead letters"], "1");
   await sees(page, "#verdict", "3 dead letters in");
-  assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly|^client / }).count(), 5);
+  assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly|^client |^job |web-1|reserve/ }).count(), 5);
   assert.match(await page.innerText("#verdict .problems li:first-child"), /for the lock “stock”/);
   assert.match(await page.title(), /^(Needs attention|Warning)/);
 }
@@ -101,6 +101,34 @@ async function theSummaryLinksToTables(page) {
   await summaryLink(page, "Node 1 holds 4").waitFor({ state: "detached" });
 }
 
+async function theFilterHidesOnlyRows(page) {
+  await page.fill("#filter", "stock");
+  await sees(page, "#workers", "No worker matches the filter");
+  await sees(page, "#verdict", /on the worker “web-1” has held.*restart its worker/);
+  await sees(page, "#verdict", "3 dead letters in");
+  assert.doesNotMatch(await page.innerText("#verdict"), /LOCKFORCE/);
+  for (const [text, id] of [["web-1", "workers"], ["stock", "waits"]]) {
+    await page.fill("#filter", "nothing");
+    await sees(page, `#${id}`, "the filter");
+    await summaryLink(page, text).click();
+    const isMarked = (row) => row.getAnimations().length > 0;
+    await until(async () => assert(await page.locator(`#${id} tr[data-key="${text}"]`).evaluate(isMarked)));
+  }
+  await page.fill("#filter", "web-");
+  await sees(page, "#topics", "No topic matches the filter");
+  assert.equal(await page.locator("#workers tbody tr").count(), 1);
+  await page.fill("#filter", "");
+}
+
+async function failuresLinkToTheirDeadLetters(page, client) {
+  for (let job = 0; job < 8; job++) await client.deadLetter("rejected", "x", "the card was declined");
+  for (const selector of ["#verdict li:has-text('keep failing') a", "#topics a:has-text('failing')"]) {
+    await page.click(selector);
+    await sees(page, "#jobs", "the card was declined");
+    await page.goBack();
+  }
+}
+
 async function noTableScrollsSidewaysOnAPhone(page) {
   await page.setViewportSize({ width: 360, height: 740 });
   const tooWide = (tables) => tables.filter((table) => table.scrollWidth > table.clientWidth).map(({ id }) => id);
@@ -122,7 +150,7 @@ async function rowsStayUnderThePointer(page, client, { late, failing }) {
   assert(Math.abs((await row.boundingBox()).y - y) < 2);
   await page.mouse.move(0, 0);
   await until(async () => {
-    const first = (await rowNames(page)).slice(0, 7);
+    const first = (await rowNames(page)).slice(0, 8);
     assert(first.includes(added) && !first.includes(late), String(first));
   });
 }
@@ -156,7 +184,10 @@ export async function findProblems(node) {
   await client.ask(...times(200, (n) => `QSET ${n % 2 ? "{app}" : ""}${randomName()} HISTORY 10 ${HOUR_MS}`));
   const schedule = JSON.stringify({ rule: { every: HOUR_MS }, next: Date.now() - HOUR_MS });
   await client.ask(`SET {s}:schedule:nightly '${schedule}'`, ...delayedJobs("{s}:ticks:nightly", 1));
-  await client.ask("LOCK stock OWNER ann TTL 600000");
+  const worker = await Client.connect(node.client);
+  const [, job] = await worker.ask("QSERVE reserve web-1 4", "PUB reserve x");
+  await worker.askAll(`FETCH reserve LEASE ${HOUR_MS}`);
+  await worker.ask(`LOCK stock OWNER job-${job}-${"f".repeat(32)} TTL 600000`);
   waiter.send("LOCK stock OWNER bob WAIT 600000");
   const healthy = await createHealthyTopics(client);
   const problems = await createProblems(client);
@@ -166,6 +197,7 @@ export async function findProblems(node) {
   await noTableScrollsSidewaysOnAPhone(page);
   await theSummaryLinksToJobs(page, problems);
   await theSummaryLinksToTables(page);
+  await theFilterHidesOnlyRows(page);
 
   await addLongerTopics(client, 6);
   await page.mouse.move(0, 0);
@@ -178,6 +210,8 @@ export async function findProblems(node) {
   await addLongerTopics(client, 5);
   await sees(page, "#verdict", "the shortest may be unchecked");
   await page.fill("#filter", problems.stuck);
-  await sees(page, "#verdict", /no worker in “\{app\}.*match the filter/);
+  await sees(page, "#verdict", /no worker in .*“\{app\}/);
+  await page.fill("#filter", "rejected");
+  await failuresLinkToTheirDeadLetters(page, client);
   assert.deepEqual(faults, []);
 }

@@ -128,12 +128,12 @@ async function groupsArePaused(page, client) {
   await until(async () => assert.equal(await page.locator("#topics tbody tr").count(), 3));
   await sees(page, "#topics tr", /audit.*paused.*60 min/);
   assert.equal(await page.locator("#topics .warning").count(), 0);
-  assert.doesNotMatch(await page.innerText("#verdict"), /Needs attention/);
+  assert.doesNotMatch(await page.innerText("#verdict"), /orders/);
   await follow(page, "orders");
   await press(page, "Resume topic");
   await sees(page, "#outcome", "was resumed");
   await follow(page, "Cluster");
-  await sees(page, "#verdict", "no worker in “orders”");
+  await sees(page, "#topics tr", /^orders.*no worker/);
   await page.unrouteAll({ behavior: "ignoreErrors" });
   assert.match(await client.askAll("FETCH orders GROUP audit"), /parcel/);
 }

@@ -17,7 +17,8 @@ export async function deadLettersAreFoundAndRetriedTogether(page, client) {
   }
   await visit(page, "");
   await page.fill("#filter", "shop");
-  await sees(page, "#verdict", "300 dead letters in “shop”");
+  await sees(page, "#verdict", /30\d dead letters in “shop”/);
+  assert.equal((await rowOf(page, "topics", "shop"))["Dead letters"], "300");
   await visit(page, "topic=shop&state=dead");
   assert.deepEqual(await rowOf(page, "reasons", "Timeout"), { Jobs: "270", "First line": "Timeout" });
   assert.equal((await rowOf(page, "reasons", MARKUP)).Jobs, "15");
