@@ -13,7 +13,7 @@ use quorate_client::{Client, Code, Connector, Error, Member, Node, ShardInfo, St
 use quorate_protocol::command::{Command, NodeCommand, parse};
 use quorate_protocol::database::Database;
 use quorate_protocol::reply::Reply;
-use quorate_security::{Login, Target};
+use quorate_security::{Login, Preference, Target};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -76,7 +76,8 @@ impl Cluster {
         let Target { addresses, wants_tls, login, ca_file, secret_file, database, .. } = target;
         let mut connector = Connector::new(&addresses)
             .database(database)
-            .prefer_leader(target.prefers_leader)
+            // Commands such as INFO concern the node that answers, so it must be the one named.
+            .prefer_leader(target.preference == Preference::Leader)
             .allow_previous_level();
         if target.allows_plain_login {
             connector = connector.allow_plain_login();

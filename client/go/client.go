@@ -82,8 +82,9 @@ type Client struct {
 // fails as soon as each node has refused it or cannot be reached.
 //
 // The URL is like quorate://host1,host2:7411, or quorates://user:password@host1,host2/3 with TLS
-// and database 3. With ?prefer=leader at its end, the client uses the node that leads if that is
-// near. The empty string stands for QUORATE_URL, and then for quorate://127.0.0.1.
+// and database 3. The empty string stands for QUORATE_URL, and then for quorate://127.0.0.1. In a
+// cluster with one shard, the client uses the leader if that is near. ?prefer=first at the end of
+// the URL selects the first node that answers instead.
 func Connect(ctx context.Context, url string, options *Options) (*Client, error) {
 	c, err := New(url, options)
 	if err != nil {

@@ -25,8 +25,8 @@ func TestAWrongURLNamesItsFaultButNoPassword(t *testing.T) {
 		"SECRET:7411": "must begin", "http://u:SECRET@h": "must begin", "quorate://SECRET@h": "without a password",
 		"quorate://u:SECRET": "number 1", "quorate://u:SECRET@h,": "number 2", "quorate://h:65536": "port",
 		"quorate://::1": "IPv6", "quorate://[h]": "IPv6", "quorate://h/16": "/15", "quorate://h?password=SECRET": "/15",
-		"quorate://a,b?prefer=SECRET": "only one value", "quorate://a,b/1?prefer": "only one value",
-		"quorate://a,b?prefer=leader&password=SECRET": "/15", "quorate://a,b?prefer=leader/1": "only one value",
+		"quorate://a,b?prefer=SECRET": "leader or first", "quorate://a,b/1?prefer": "leader or first",
+		"quorate://a,b?prefer=leader&password=SECRET": "/15", "quorate://a,b?prefer=leader/1": "leader or first",
 	} {
 		_, err := quorate.New(url, nil)
 		is(t, err, quorate.ErrInvalid, fault)

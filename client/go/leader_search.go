@@ -1,13 +1,14 @@
 package quorate
 
-// This file finds the node that leads shard 0, for the URL option prefer=leader. Each node is asked
-// for its own role, on a connection that serves nothing else. So the names that the nodes announce
-// do not matter, and a failure here never fails a request.
+// This file finds the node that leads shard 0. Each node is asked for its own role, on a connection
+// that serves nothing else. So the names that the nodes announce do not matter, and a failure here
+// never fails a request.
 
 import (
 	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"time"
 
@@ -15,6 +16,8 @@ import (
 )
 
 const nearWithin = time.Millisecond
+
+var errSeveralShards = errors.New("the cluster has several shards")
 
 type searchEffort struct {
 	limit time.Duration
@@ -50,6 +53,9 @@ func (c *Client) searchLeader(effort searchEffort, first, count, round int) (int
 		probes[i] = p
 		started := c.io.start(func() {
 			p.err = c.runProbe(ctx, p, round, effort.pings)
+			if p.err == errSeveralShards || codeOf(p.err) == "NOPERM" {
+				c.leaderWatch.isFutile.Store(true)
+			}
 			close(p.done)
 			ended <- struct{}{}
 		})
@@ -59,6 +65,9 @@ func (c *Client) searchLeader(effort searchEffort, first, count, round int) (int
 	}
 	for {
 		isLate := !await(ctx, ended)
+		if !c.seeksLeader() {
+			return 0, false
+		}
 		if leader, isDecided := nearLeader(probes, isLate); leader != nil {
 			return leader.node, true
 		} else if isDecided {
@@ -68,7 +77,7 @@ func (c *Client) searchLeader(effort searchEffort, first, count, round int) (int
 }
 
 func nearLeader(probes []*nodeProbe, isLate bool) (leader *nodeProbe, isDecided bool) {
-	// Without the option, the client would use the first node that answers.
+	// Without a search, the client would use the first node that answers.
 	var usual *nodeProbe
 	isDecided = true
 	for _, p := range probes {
@@ -92,7 +101,19 @@ func nearLeader(probes []*nodeProbe, isLate bool) (leader *nodeProbe, isDecided 
 }
 
 func (c *Client) runProbe(ctx context.Context, p *nodeProbe, round, pings int) error {
-	return c.visit(ctx, p.node, round, func(ask asker) error { return p.measure(ask, pings) })
+	return c.visit(ctx, p.node, round, func(ask asker) error {
+		// STATUS lists only the shards that this node holds.
+		if c.target.preference == preferAutomatic {
+			shards, err := ask("SHARDS")
+			if err != nil {
+				return err
+			}
+			if len(wire.As[[]any](shards)) > 1 {
+				return errSeveralShards
+			}
+		}
+		return p.measure(ask, pings)
+	})
 }
 
 func (p *nodeProbe) measure(ask asker, pings int) error {

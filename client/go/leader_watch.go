@@ -1,6 +1,6 @@
 package quorate
 
-// This file leads the connections of a client with prefer=leader to the leader.
+// This file leads the connections of a client to the leader.
 //
 // Invariant: a connection is left only while it has no request, and only if the client has never
 // asked for anything that ends with a connection.
@@ -19,22 +19,28 @@ const firstLeaderPause, leaderPauseMax = time.Second, time.Minute
 var (
 	errMoved = errors.New("the client moves to the leader")
 	// A lock with an owner would survive a move, but the message about its loss could be missed.
-	bindingWords = []string{"LOCK", "RENEW", "FETCH", "SUB", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "FILL"}
+	bindingWords = []string{"LOCK", "RENEW", "FETCH", "QSERVE", "SUB", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "FILL"}
 )
 
 type leaderWatch struct {
 	isBound atomic.Bool
+	// isFutile is true if no search can succeed: the cluster has several shards, or the user lacks a
+	// right. Each further refusal would appear in the node's ACL LOG.
+	isFutile atomic.Bool
 
 	// choosing is held during the search before a connection, so that all links use its result.
 	choosing  sync.Mutex
 	hasChosen bool
 	losses    int64 // The value of pool.losses at the last such search.
 
-	mu        sync.Mutex
-	pause     time.Duration
-	checkAt   time.Time
-	isRefused bool
-	toLeave   *conn // The connection whose node does not lead, while pool.node names the leader.
+	mu      sync.Mutex
+	pause   time.Duration
+	checkAt time.Time
+	toLeave *conn // The connection whose node does not lead, while pool.node names the leader.
+}
+
+func (c *Client) seeksLeader() bool {
+	return c.target.preference != preferFirst && !c.leaderWatch.isFutile.Load()
 }
 
 // chooseNode searches for the leader before the first connection, and again after the loss of one.
@@ -50,7 +56,7 @@ func (c *Client) chooseNode(round int) {
 		count-- // The last address is that of the lost node, which may lead and still fail this client.
 	}
 	w.hasChosen, w.losses = true, losses
-	if count > 1 {
+	if count > 1 && c.seeksLeader() {
 		if leader, found := c.searchLeader(searchBeforeConnecting, int(c.pool.node.Load()), count, round); found {
 			c.pool.node.Store(int64(leader))
 		}
@@ -83,7 +89,7 @@ func (c *Client) watchLeader(r *request) {
 // isCheckDue also sets the time of the next check. The first call only does that.
 func (w *leaderWatch) isCheckDue() bool {
 	now, isFirst := time.Now(), w.pause == 0
-	if w.isRefused || now.Before(w.checkAt) {
+	if now.Before(w.checkAt) {
 		return false
 	}
 	w.pause = min(max(2*w.pause, firstLeaderPause), leaderPauseMax)
@@ -103,10 +109,12 @@ func (c *Client) checkLeader(cn *conn) {
 		}
 	}
 	w := &c.leaderWatch
+	if codeOf(status.err) == "NOPERM" {
+		w.isFutile.Store(true)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// Each further attempt after a refusal would add a line to the node's ACL LOG.
-	w.toLeave, w.isRefused = toLeave, codeOf(status.err) == "NOPERM"
+	w.toLeave = toLeave
 }
 
 // binds reports whether the command may get something that belongs to its connection.

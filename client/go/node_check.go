@@ -56,7 +56,7 @@ func (cn *conn) checkNode(shard int) {
 	if node, found := cn.findServingNode(shard); found {
 		if why := whyUnserved(cn.ask, shard); why != nil && cn.isAlive() {
 			// The search for the leader must begin directly behind the node that it leaves out.
-			if !c.target.prefersLeader {
+			if !c.seeksLeader() {
 				c.pool.node.Store(int64(node))
 			}
 			cn.end(why)

@@ -159,7 +159,7 @@ func (l *link) connect() *round {
 
 func (l *link) tryNodes() (isStarting bool, err error) {
 	c, isRefused, isTooOld := l.client, false, false
-	if c.target.prefersLeader {
+	if c.seeksLeader() {
 		l.note(c.target.addresses[c.pool.node.Load()], nil)
 		c.chooseNode(l.rounds)
 	}

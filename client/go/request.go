@@ -102,7 +102,7 @@ func (c *Client) send(ctx context.Context, r *request) (any, error) {
 	if job := jobIn(ctx); job != nil {
 		job.noteRead(r.words)
 	}
-	if c.target.prefersLeader {
+	if c.seeksLeader() {
 		c.watchLeader(r)
 	}
 	if r.waits {

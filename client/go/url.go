@@ -20,10 +20,20 @@ type target struct {
 	isTLS          bool
 	user, password string
 	database       int
-	prefersLeader  bool
+	preference     preference
 	// allowsPlainLogin is true if the password may go to other machines without TLS.
 	allowsPlainLogin bool
 }
+
+// preference is the option prefer.
+type preference int
+
+const (
+	// preferAutomatic is preferLeader in a cluster with one shard, and otherwise preferFirst.
+	preferAutomatic preference = iota
+	preferLeader
+	preferFirst
+)
 
 var (
 	defaultPorts   = map[string]string{"quorate": "7411", "quorates": "7411", "redis": "6379", "rediss": "6379"}
@@ -53,19 +63,21 @@ func parseURL(text string) (target, error) {
 	for _, option := range strings.Split(query, "&") {
 		switch name, _, _ := strings.Cut(option, "="); {
 		case option == "prefer=leader":
-			t.prefersLeader = true
+			t.preference = preferLeader
+		case option == "prefer=first":
+			t.preference = preferFirst
 		case option == "tls=off" && t.isTLS:
 			return t, errors.New("asks for TLS by its scheme, but has the option tls=off")
 		case option == "tls=off":
 			t.allowsPlainLogin = true
 		case name == "prefer":
-			return t, errors.New("has an invalid option: prefer has only one value, as in ?prefer=leader")
+			return t, errors.New("has an invalid option: prefer must be leader or first")
 		case hasOptions:
 			path = nil
 		}
 	}
 	if path == nil {
-		return t, errors.New("may have only a database from /0 to /15, ?prefer=leader and ?tls=off after its hosts")
+		return t, errors.New("may have only a database from /0 to /15, ?prefer and ?tls=off after its hosts")
 	}
 	t.database, _ = strconv.Atoi(path[1])
 	for i, host := range strings.Split(rest[:end], ",") {
@@ -75,7 +87,9 @@ func parseURL(text string) (target, error) {
 		}
 		t.addresses = append(t.addresses, address)
 	}
-	t.prefersLeader = t.prefersLeader && len(t.addresses) > 1
+	if len(t.addresses) == 1 {
+		t.preference = preferFirst
+	}
 	return t, nil
 }
 

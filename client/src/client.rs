@@ -25,9 +25,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first node that replies, and opens a client session in shard 0, with default
-    /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
-    /// runtime. For TLS or a login, use a [`Connector`](crate::Connector).
+    /// Connects to [one of the nodes](crate::Connector::prefer_leader), and opens a client session
+    /// in shard 0, with default [`Options`]. Addresses are `host:port` of client ports. Must be
+    /// called within a tokio runtime. For TLS or a login, use a [`Connector`](crate::Connector).
     ///
     /// # Errors
     /// `Unreachable` if no node serves clients within [`Options::connect`]; `Refused` with `NOAUTH`

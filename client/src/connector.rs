@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_security::{Flags, Login, Servers, Target};
+use quorate_security::{Flags, Login, Preference, Servers, Target};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -19,7 +19,7 @@ use crate::transport::DialerCache;
 /// use quorate_client::Connector;
 ///
 /// # async fn example() -> Result<(), quorate_client::Error> {
-/// let url = "quorates://app:password@node1,node2,node3?prefer=leader";
+/// let url = "quorates://app:password@node1,node2,node3";
 /// let client = Connector::from_url(url)?.ca_file("ca.pem").connect().await?;
 ///
 /// // The same, from QUORATE_URL and QUORATE_CA_FILE.
@@ -49,8 +49,8 @@ impl Connector {
     /// A host without a port has port 7411. User and password are percent-encoded, and may be left
     /// out; `:password@` alone means the user `default`. `redis://` and `rediss://` are accepted
     /// too, with 6379 as the default port. A path such as `/3` names the
-    /// [database](Connector::database). With `?prefer=leader` at the end, the client uses the node
-    /// that leads if that is near, which saves a round trip for each write.
+    /// [database](Connector::database). `?prefer=leader` and `?prefer=first` at the end
+    /// [choose the node](Connector::prefer_leader).
     ///
     /// # Errors
     /// `Usage` if the URL is malformed.
@@ -92,10 +92,11 @@ impl Connector {
         self
     }
 
-    /// Only for `quorate`, which parses the URL itself. Programs write `?prefer=leader`.
-    #[doc(hidden)]
+    /// With `true`, the client uses the leader of shard 0 if that is near, which saves a round trip
+    /// for each write. With `false`, it uses the first node that replies. In a URL, these are
+    /// `?prefer=leader` and `?prefer=first`. Default: the leader if the cluster has one shard.
     pub fn prefer_leader(mut self, prefers_leader: bool) -> Self {
-        self.target.prefers_leader = prefers_leader;
+        self.target.preference = if prefers_leader { Preference::Leader } else { Preference::First };
         self
     }
 

@@ -17,6 +17,6 @@ pub use error::{DialError, Error};
 pub use target::{Flags, Servers, Target};
 #[cfg(feature = "tls")]
 pub use tls::*;
-pub use url::{Login, SourceUrl, UrlText};
+pub use url::{Login, Preference, SourceUrl, UrlText};
 #[cfg(not(feature = "tls"))]
 pub use without_tls::{Dialer, Stream};

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use crate::error::Error;
 use crate::input::{self, CLIENT_PORT, LOOPBACK};
-use crate::url::{Login, Url, UrlText};
+use crate::url::{Login, Preference, Url, UrlText};
 
 const URL_VARIABLE: &str = "QUORATE_URL";
 const CA_FILE_VARIABLE: &str = "QUORATE_CA_FILE";
@@ -32,8 +32,8 @@ pub struct Target {
     pub secret_file: Option<PathBuf>,
     /// The database of the keys.
     pub database: u8,
-    /// True if the client should use the node that leads, provided that it is near.
-    pub prefers_leader: bool,
+    /// Which of the nodes the client should use.
+    pub preference: Preference,
     /// True if the login may go to other machines without TLS.
     pub allows_plain_login: bool,
     /// True if the Rust client does not check the feature level of the cluster.
@@ -118,7 +118,7 @@ impl Target {
         let url = Url::parse_servers(&typed.join(","))
             .map_err(|fault| Error(format!("the list of servers is invalid: {fault}")))?;
         self.addresses = url.addresses;
-        self.prefers_leader = false;
+        self.preference = Preference::First;
         self.wants_tls |= url.is_tls;
         Ok(())
     }
@@ -194,7 +194,7 @@ impl From<Url> for Target {
             ca_file: None,
             secret_file: None,
             database,
-            prefers_leader: options.prefers_leader,
+            preference: options.preference,
             allows_plain_login: options.allows_plain_login,
         }
     }
@@ -241,12 +241,12 @@ mod tests {
 
     #[test]
     fn only_the_nodes_of_the_url_have_its_preference() {
-        let prefers_leader = |source: fn(Vec<String>) -> Servers| {
+        let preference = |source: fn(Vec<String>) -> Servers| {
             let flags = url_flag("quorate://a,b?prefer=leader");
-            combine(flags, servers(source), &[]).unwrap().prefers_leader
+            combine(flags, servers(source), &[]).unwrap().preference
         };
-        assert!(prefers_leader(Servers::Default));
-        assert!(!prefers_leader(Servers::Flag));
+        assert_eq!(preference(Servers::Default), Preference::Leader);
+        assert_eq!(preference(Servers::Flag), Preference::First);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=leader`.
+//! The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=first`.
 //!
 //! Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 
@@ -85,11 +85,22 @@ pub(crate) struct Url {
     pub(crate) options: Options,
 }
 
+/// The node that a client uses, which the URL option `prefer` selects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Preference {
+    /// Without the option: `Leader` in a cluster with one shard, and otherwise `First`.
+    #[default]
+    Automatic,
+    /// The leader of shard 0, if it is near.
+    Leader,
+    /// The first node that answers.
+    First,
+}
+
 /// What follows the `?` of a URL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
-    /// `prefer=leader`.
-    pub(crate) prefers_leader: bool,
+    pub(crate) preference: Preference,
     /// `tls=off`.
     pub(crate) allows_plain_login: bool,
 }
@@ -231,12 +242,13 @@ fn split_options(tail: &str) -> Result<(&str, Options), &'static str> {
     let Some((path, query)) = tail.split_once('?') else { return Ok((tail, options)) };
     for option in query.split('&') {
         match option.split_once('=').unwrap_or((option, "")) {
-            ("prefer", "leader") => options.prefers_leader = true,
-            ("prefer", _) => return Err("its option prefer has only one value, as in ?prefer=leader"),
+            ("prefer", "leader") => options.preference = Preference::Leader,
+            ("prefer", "first") => options.preference = Preference::First,
+            ("prefer", _) => return Err("its option prefer must be leader or first"),
             ("tls", "off") => options.allows_plain_login = true,
             _ => {
                 return Err(
-                    "it may have no options but ?prefer=leader and ?tls=off; a database is a path, such as /1",
+                    "it may have no options but ?prefer and ?tls=off; a database is a path, such as /1",
                 );
             }
         }
@@ -302,7 +314,10 @@ mod tests {
             [("quorate://a,b?prefer=leader", None), ("quorate://a,b/3?prefer=leader", Some(3))]
         {
             let url = parse(text);
-            assert_eq!((url.addresses.len(), url.database, url.options.prefers_leader), (2, database, true));
+            assert_eq!(
+                (url.addresses.len(), url.database, url.options.preference),
+                (2, database, Preference::Leader)
+            );
         }
     }
 
@@ -383,8 +398,8 @@ mod tests {
             ("quorate://a?db=1", "such as /1"),
             ("quorate://a?password=hunter2", "no options"),
             ("quorate://a?prefer=leader&password=hunter2", "no options"),
-            ("quorate://a?prefer=hunter2", "only one value"),
-            ("quorate://a/1?prefer", "only one value"),
+            ("quorate://a?prefer=hunter2", "leader or first"),
+            ("quorate://a/1?prefer", "leader or first"),
         ] {
             let error = Url::parse("the URL", text).unwrap_err().to_string();
             assert!(error.contains(fault) && !error.contains("hunter2"), "{text}: {error}");

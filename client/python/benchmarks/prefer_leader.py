@@ -1,4 +1,4 @@
-"""Compares lone writes through a follower with `prefer=leader`: `prefer_leader.py SERVER`.
+"""Compares lone writes through a follower and at the leader: `prefer_leader.py SERVER`.
 
 Both clients have the same addresses, with the leader last. They take turns, so that a change in
 the load of the machine meets both.
@@ -47,7 +47,7 @@ def main() -> None:
         leader = cluster.leader()
         nodes = sorted(cluster.nodes, key=lambda node: node is leader)
         url = "quorate://" + ",".join(node.address for node in nodes)
-        urls = {"through a follower": url, "prefer=leader": f"{url}?prefer=leader"}
+        urls = {"through a follower": f"{url}?prefer=first", "at the leader": url}
         clients = {name: stack.enter_context(quorate.connect(url)) for name, url in urls.items()}
         times: dict[str, list[float]] = {name: [] for name in urls}
         cpu = dict.fromkeys(urls, 0.0)

@@ -463,8 +463,9 @@ def connect(
 
     `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is
     the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
-    the certificates to trust instead of the system's, and switches TLS on. With
-    `?prefer=leader` at the end of the URL, the client uses the node that leads if that is near.
+    the certificates to trust instead of the system's, and switches TLS on. In a cluster with one
+    shard, the client uses the leader if that is near. `?prefer=first` at the end of the URL selects
+    the first node that answers instead.
 
     Keys are in the database that the URL's path names, from `/0` (the default) to `/15`. `database`
     overrides it. Locks and topics, with their results and schedules, belong to no database.

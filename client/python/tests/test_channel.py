@@ -80,7 +80,9 @@ class ChannelTest(unittest.TestCase):
         self.hosts: list[str] = []
         self.probes: list[Probe] = []
         self.is_connected = False
-        self.channel = Channel(parse_url("quorate://a,b"), self, lambda _: None, lambda: None, Brake())
+        self.channel = Channel(
+            parse_url("quorate://a,b?prefer=first"), self, lambda _: None, lambda: None, Brake()
+        )
         self.first = self.submit("INCR n")
         self.accept()
         self.answer("SESSION OPEN 0", [64, 1])

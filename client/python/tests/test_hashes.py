@@ -56,7 +56,8 @@ class HashTest(NodeTest):
         self.addCleanup(cluster.close)
         leader = cluster.leader()
         nodes = [node.address for node in sorted(cluster.nodes, key=lambda node: node is not leader)]
-        q, at_follower = (self.connect(f"quorate://{','.join(order)}/1") for order in (nodes, nodes[::-1]))
+        q = self.connect(f"quorate://{','.join(nodes)}/1")
+        at_follower = self.connect(f"quorate://{','.join(nodes[::-1])}/1?prefer=first")
         last, begun = 60, queue.Queue()
 
         def update(number):

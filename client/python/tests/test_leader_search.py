@@ -1,4 +1,4 @@
-"""Which address a client with `prefer=leader` dials, and when, with scripted nodes and times."""
+"""Which address a client dials, and when, with scripted nodes and times."""
 
 import heapq
 import itertools
@@ -41,8 +41,10 @@ class Wire:
 
     def write(self, data):
         body = b"\1\0"
-        if b"STATUS" in data and self.role == "forbidden":
+        if (b"STATUS" in data or b"SHARDS" in data) and self.role == "forbidden":
             body = struct.pack("<BBI", 4, 14, 0)
+        elif b"SHARDS" in data:
+            body = struct.pack("<BI", 5, self.network.shards) + text("a shard") * self.network.shards
         elif b"STATUS" in data:
             body = struct.pack("<BI", 6, 1) + text("role") + text(self.role)
         replies = b""
@@ -58,10 +60,11 @@ class Wire:
 
 
 class Network:
-    def __init__(self, hosts):
+    def __init__(self, hosts, shards):
+        self.shards = shards
         self.now, self.events, self.order = 0.0, [], itertools.count()
         self.wires, self.dialed = [], None
-        url = parse_url(f"quorate://app:word@{hosts}?prefer=leader")
+        url = parse_url(f"quorate://app:word@{hosts}")
         self.connection = Connection(url, self, mock.Mock())
 
     def at(self, time, event):
@@ -83,8 +86,8 @@ class Network:
 
 
 class LeaderSearchTest(unittest.TestCase):
-    def connect(self, hosts):
-        network = Network(hosts)
+    def connect(self, hosts, shards=1):
+        network = Network(hosts, shards)
         for module in ("connection", "leader_search"):
             patch = mock.patch(f"quorate._protocol.{module}.clock", lambda: network.now)
             patch.start()
@@ -92,6 +95,12 @@ class LeaderSearchTest(unittest.TestCase):
         network.connection.open()
         network.run_until(lambda: network.dialed)
         return network
+
+    def reconnect(self, network):
+        network.run_until(lambda: network.connection.is_ready)
+        network.dialed = None
+        network.connection.wire_failed(UnavailableError("no reply"))
+        network.run_until(lambda: network.dialed)
 
     def test_the_first_connection_goes_to_a_leader_that_is_near(self):
         for hosts, dialed, within in [
@@ -113,10 +122,30 @@ class LeaderSearchTest(unittest.TestCase):
                 self.assertLessEqual(network.now, within)
                 self.assertTrue(all(wire.is_closed for wire in network.wires[:-1]))
 
+    def test_the_option_and_the_number_of_shards_decide_whether_the_leader_is_preferred(self):
+        for option, shards, dialed in [
+            ("", 1, "leader_0.1"),
+            ("", 2, "follower_0.1"),
+            ("?prefer=leader", 2, "leader_0.1"),
+            ("?prefer=first", 1, "follower_0.1"),
+        ]:
+            with self.subTest(option=option, shards=shards):
+                network = self.connect(f"follower_0.1,silent,leader_0.1{option}", shards)
+                self.assertEqual(network.dialed, dialed)
+                self.assertLessEqual(network.now, 0.01)
+
+    def test_one_address_and_the_option_first_need_no_probe(self):
+        for hosts in ["follower_0.1", "follower_0.1,leader_0.1?prefer=first"]:
+            self.assertEqual(len(self.connect(hosts).wires), 1)
+
+    def test_a_client_probes_only_once_without_the_right_or_with_several_shards(self):
+        for role, shards in [("forbidden", 1), ("follower", 2)]:
+            with self.subTest(role):
+                network = self.connect(f"{role}_0.1,{role}_0.2,{role}_0.3", shards)
+                self.reconnect(network)
+                self.assertEqual(len(network.wires), 3 + 2)
+
     def test_the_next_connection_avoids_a_leader_that_has_failed_the_client(self):
         network = self.connect("follower_0.1,leader_0.1,follower_0.2")
-        network.run_until(lambda: network.connection.is_ready)
-        network.dialed = None
-        network.connection.wire_failed(UnavailableError("no reply from the leader"))
-        network.run_until(lambda: network.dialed)
+        self.reconnect(network)
         self.assertEqual(network.dialed, "follower_0.2")

@@ -133,11 +133,9 @@ class UrlTest(unittest.TestCase):
                 quorate.Client("quorate://127.0.0.1", database=database)
 
     def test_the_option_follows_the_hosts_or_the_database(self) -> None:
-        urls = map(
-            parse_url, ["quorate://a,b/", "quorate://a,b?prefer=leader", "quorate://a/3?prefer=leader"]
-        )
+        urls = map(parse_url, ["quorate://a,b/", "quorate://a,b?prefer=leader", "quorate://a/3?prefer=first"])
         self.assertEqual(
-            [(url.database, url.prefers_leader) for url in urls], [(0, False), (0, True), (3, True)]
+            [(url.database, url.prefer) for url in urls], [(0, "automatic"), (0, "leader"), (3, "first")]
         )
 
     def test_a_login_is_decoded_and_never_shown(self) -> None:
@@ -171,8 +169,8 @@ class UrlTest(unittest.TestCase):
             ("quorate://app:hunter2@[::1", "has no host"),
             ("quorate://a?password=hunter2", "no options"),
             ("quorate://a?prefer=leader&password=hunter2", "no options"),
-            ("quorate://a?prefer=hunter2", "only one value"),
-            ("quorate://a/1?prefer", "only one value"),
+            ("quorate://a?prefer=hunter2", "leader or first"),
+            ("quorate://a/1?prefer", "leader or first"),
         ]:
             with self.assertRaisesRegex(quorate.UsageError, fault) as caught:
                 quorate.Client(text)

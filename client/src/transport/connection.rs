@@ -31,7 +31,7 @@ use super::connection_error::{ConnectionError, Round};
 use super::connection_state::ConnectionState;
 use super::dial::{DialerCache, Socket};
 use super::frame_input::next_frame;
-use super::leader_search::{Effort, search_leader};
+use super::leader_search::Effort;
 use super::leader_watch::LeaderWatch;
 use super::liveness::Liveness;
 use super::multiplexer::Multiplexer;
@@ -83,12 +83,12 @@ impl<'a> Connection<'a> {
     pub(super) async fn run(&self, target: &Target, dialers: &DialerCache, mut dialer: Dialer) {
         let (mut backoff, mut round) = (Backoff::default(), Round::default());
         let (all, mut watch) = (&target.addresses, LeaderWatch::new(target));
-        let (mut index, mut nodes_to_search) = (0, all.len());
+        // If a search is due: the number of addresses that it leaves out.
+        let (mut index, mut due_search) = (0, Some(0));
         let mut owes_warning = false;
         loop {
-            let count = std::mem::take(&mut nodes_to_search);
-            if target.prefers_leader && count > 1 {
-                let search = search_leader(&dialer, all, index, count, Effort::BEFORE_CONNECTING);
+            if let Some(skipped) = due_search.take() {
+                let search = watch.search.run(&dialer, index, skipped, Effort::BEFORE_CONNECTING);
                 index = search.await.unwrap_or(index);
             }
             let error = match self.run_connection(&dialer, target, index, &mut watch).await {
@@ -119,10 +119,12 @@ impl<'a> Connection<'a> {
             if was_ready {
                 (backoff, round) = (Backoff::default(), Round::default());
                 // The lost node is left out, because it may lead and still fail this client.
-                (nodes_to_search, owes_warning) = (all.len() - step, true);
+                (due_search, owes_warning) = (Some(step), true);
             }
             let is_refused = !was_ready && round.note(address, error);
-            let mut pause = match (is_full, is_refused) {
+            // A leader without a free connection must not delay the attempt at the next node.
+            let has_untried_node = !was_ready && round.attempts < all.len();
+            let mut pause = match (is_full && !has_untried_node, is_refused) {
                 (true, _) => FULL_NODE_PAUSE,
                 (_, true) => Duration::ZERO,
                 _ => backoff.next(),

@@ -1,4 +1,4 @@
-//! Finds the address of the node that leads shard 0, for the URL option `prefer=leader`.
+//! Finds the address of the node that leads shard 0.
 //!
 //! Each node is asked for its own role, on a connection that serves nothing else. So the names that
 //! the nodes announce do not matter, and a failure here never fails a request.
@@ -6,8 +6,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_protocol::reply::Reply;
-use quorate_security::Dialer;
+use quorate_protocol::reply::{Code, Reply};
+use quorate_security::{Dialer, Preference, Target};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -36,7 +36,13 @@ impl Effort {
 enum Probe {
     Running,
     Failed,
-    Answered { leads: bool, round_trip: Duration },
+    /// No search can succeed: the cluster has several shards, or the user lacks a right. Each
+    /// further refusal would appear in the node's ACL LOG.
+    Futile,
+    Answered {
+        leads: bool,
+        round_trip: Duration,
+    },
 }
 
 /// Takes the reply to STATUS.
@@ -44,42 +50,74 @@ pub(super) fn is_leader(status: Reply) -> bool {
     Fields::of(status).and_then(|mut fields| text(fields.take("role"))).is_ok_and(|role| role == "leader")
 }
 
-/// Asks `count` addresses, from the index `first` on. Returns the index of the leader's address,
-/// or `None` if no leader is near.
-pub(super) async fn search_leader(
-    dialer: &Dialer,
-    addresses: &[String],
-    first: usize,
-    count: usize,
-    effort: Effort,
-) -> Option<usize> {
-    let index_at = |position: usize| (first + position) % addresses.len();
-    let mut tasks = JoinSet::new();
-    for position in 0..count {
-        let (dialer, address) = (dialer.clone(), addresses[index_at(position)].clone());
-        tasks.spawn(async move {
-            let answer = timeout(effort.limit, probe(&dialer, &address, effort)).await;
-            (position, answer.ok().flatten().unwrap_or(Probe::Failed))
-        });
+/// Lasts for all connections of a client.
+#[derive(Debug)]
+pub(super) struct LeaderSearch<'a> {
+    addresses: &'a [String],
+    preference: Preference,
+}
+
+impl<'a> LeaderSearch<'a> {
+    pub(super) fn new(target: &'a Target) -> Self {
+        let preference = if target.addresses.len() > 1 { target.preference } else { Preference::First };
+        Self { addresses: &target.addresses, preference }
     }
-    let mut probes = vec![Probe::Running; count];
-    while let Some(Ok((position, result))) = tasks.join_next().await {
-        probes[position] = result;
-        if let ControlFlow::Break(leader) = near_leader(&probes) {
-            return leader.map(index_at);
+
+    pub(super) fn is_on(&self) -> bool {
+        self.preference != Preference::First
+    }
+
+    /// Ends all searches of this client.
+    pub(super) fn give_up(&mut self) {
+        self.preference = Preference::First;
+    }
+
+    /// Asks all addresses but the last `skipped`, from the index `first` on. Returns the index of
+    /// the leader's address, or `None` if no leader is near.
+    pub(super) async fn run(
+        &mut self,
+        dialer: &Dialer,
+        first: usize,
+        skipped: usize,
+        effort: Effort,
+    ) -> Option<usize> {
+        let Self { addresses, preference } = *self;
+        let count = addresses.len() - skipped;
+        if !self.is_on() || count < 2 {
+            return None;
         }
+        let index_at = |position: usize| (first + position) % addresses.len();
+        let mut tasks = JoinSet::new();
+        for position in 0..count {
+            let (dialer, address) = (dialer.clone(), addresses[index_at(position)].clone());
+            tasks.spawn(async move {
+                let answer = timeout(effort.limit, probe(&dialer, &address, preference, effort)).await;
+                (position, answer.map_or(Probe::Failed, |(Ok(probe) | Err(probe))| probe))
+            });
+        }
+        let mut probes = vec![Probe::Running; count];
+        while let Some(Ok((position, result))) = tasks.join_next().await {
+            if matches!(result, Probe::Futile) {
+                self.give_up();
+                return None;
+            }
+            probes[position] = result;
+            if let ControlFlow::Break(leader) = near_leader(&probes) {
+                return leader.map(index_at);
+            }
+        }
+        None
     }
-    None
 }
 
 /// Returns `Break` as soon as the probes that still run cannot change the result.
 fn near_leader(probes: &[Probe]) -> ControlFlow<Option<usize>> {
-    // Without the option, the client would use the first node that answers.
+    // Without a search, the client would use the first node that answers.
     let mut usual = None;
     for (position, probe) in probes.iter().enumerate() {
         match *probe {
             Probe::Running if usual.is_none() => break,
-            Probe::Running | Probe::Failed => {}
+            Probe::Running | Probe::Failed | Probe::Futile => {}
             Probe::Answered { leads, round_trip } => {
                 let is_near = round_trip <= *usual.get_or_insert(round_trip) + NEAR_WITHIN;
                 if leads {
@@ -91,8 +129,20 @@ fn near_leader(probes: &[Probe]) -> ControlFlow<Option<usize>> {
     ControlFlow::Continue(())
 }
 
-async fn probe(dialer: &Dialer, address: &str, effort: Effort) -> Option<Probe> {
-    let mut socket = Socket::open(dialer, address, 0, effort.limit).await.ok()?;
+/// The error is the result of a probe that has ended early.
+async fn probe(
+    dialer: &Dialer,
+    address: &str,
+    preference: Preference,
+    effort: Effort,
+) -> Result<Probe, Probe> {
+    let mut socket = Socket::open(dialer, address, 0, effort.limit).await.or(Err(Probe::Failed))?;
+    // STATUS lists only the shards that this node holds.
+    if preference == Preference::Automatic
+        && matches!(ask(&mut socket, "SHARDS").await?, Reply::Array(shards) if shards.len() > 1)
+    {
+        return Err(Probe::Futile);
+    }
     let leads = is_leader(ask(&mut socket, "STATUS").await?);
     let mut round_trip = effort.limit;
     for _ in 0..effort.pings {
@@ -100,11 +150,15 @@ async fn probe(dialer: &Dialer, address: &str, effort: Effort) -> Option<Probe> 
         ask(&mut socket, "PING").await?;
         round_trip = round_trip.min(now() - sent_at);
     }
-    Some(Probe::Answered { leads, round_trip })
+    Ok(Probe::Answered { leads, round_trip })
 }
 
-async fn ask(socket: &mut Socket, verb: &'static str) -> Option<Reply> {
-    socket.call(vec![verb.into()]).await.ok().filter(|reply| reply.failure().is_none())
+async fn ask(socket: &mut Socket, verb: &'static str) -> Result<Reply, Probe> {
+    match socket.call(vec![verb.into()]).await {
+        Ok(Reply::Error(failure)) if failure.code == Code::NoPerm => Err(Probe::Futile),
+        Ok(Reply::Error(_)) | Err(_) => Err(Probe::Failed),
+        Ok(reply) => Ok(reply),
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Notices that the node of a client with `prefer=leader` does not lead, and finds the one that
-//! does. `PendingRequests::may_move` decides when the connection may end.
+//! Notices that the node of a client does not lead, and finds the one that does.
+//! `PendingRequests::may_move` decides when the connection may end.
 
 use std::future::pending;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Target};
 use tokio::time::sleep;
 
-use super::leader_search::{Effort, is_leader, search_leader};
+use super::leader_search::{Effort, LeaderSearch, is_leader};
 use super::multiplexer::Multiplexer;
 use super::request::{Request, RetryPolicy};
 
@@ -18,15 +18,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Lasts for all connections of a client, so that a leader that fails it causes few moves.
 #[derive(Debug)]
 pub(super) struct LeaderWatch<'a> {
-    addresses: &'a [String],
-    is_on: bool,
+    pub(super) search: LeaderSearch<'a>,
     pause: Duration,
 }
 
 impl<'a> LeaderWatch<'a> {
     pub(super) fn new(target: &'a Target) -> Self {
-        let is_on = target.prefers_leader && target.addresses.len() > 1;
-        Self { addresses: &target.addresses, is_on, pause: FIRST_PAUSE }
+        Self { search: LeaderSearch::new(target), pause: FIRST_PAUSE }
     }
 
     /// Returns the index of the leader's address, when that is another one than `own`.
@@ -36,7 +34,7 @@ impl<'a> LeaderWatch<'a> {
         dialer: &Dialer,
         own: usize,
     ) -> usize {
-        while self.is_on {
+        while self.search.is_on() {
             sleep(self.pause).await;
             self.pause = PAUSE_MAX.min(2 * self.pause);
             if multiplexer.is_bound() {
@@ -44,17 +42,16 @@ impl<'a> LeaderWatch<'a> {
             }
             match multiplexer.send_once(Request::new("STATUS", Vec::new(), RetryPolicy::Never)).await {
                 // Each further attempt after a refusal would add a line to the node's ACL LOG.
-                Ok(Reply::Error(failure)) => self.is_on = failure.code != Code::NoPerm,
+                Ok(Reply::Error(failure)) if failure.code == Code::NoPerm => self.search.give_up(),
+                Ok(Reply::Error(_)) | Err(_) => {}
                 Ok(status) => {
-                    let (all, effort) = (self.addresses, Effort::IN_BACKGROUND);
                     if !is_leader(status)
-                        && let Some(leader) = search_leader(dialer, all, own, all.len(), effort).await
+                        && let Some(leader) = self.search.run(dialer, own, 0, Effort::IN_BACKGROUND).await
                         && leader != own
                     {
                         return leader;
                     }
                 }
-                Err(_) => {}
             }
         }
         pending().await

@@ -158,8 +158,9 @@ declare module "./tasks/job.js" {
  *
  * `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is the
  * variable QUORATE_URL, and then `quorate://127.0.0.1`. The option `signal` cancels only this call.
- * A path from `/0` (the default) to `/15` names the database of the keys. With `?prefer=leader` at
- * the end of the URL, the client uses the node that leads if that is near.
+ * A path from `/0` (the default) to `/15` names the database of the keys. In a cluster with one
+ * shard, the client uses the leader if that is near. `?prefer=first` at the end of the URL selects
+ * the first node that answers instead.
  */
 export async function connect(
   url?: string,

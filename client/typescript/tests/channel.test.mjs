@@ -62,7 +62,7 @@ class Script {
 
   constructor() {
     this.channel = new Channel(
-      parseUrl("quorate://a,b"),
+      parseUrl("quorate://a,b?prefer=first"),
       this,
       { onPush() {}, onDisconnect() {} },
       new Brake(),

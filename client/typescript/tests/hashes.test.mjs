@@ -66,7 +66,7 @@ nodeTest("an observer sees only whole updates while the leader dies", async ({ o
   const zero = await open(url);
   const leader = Number((await poll("a leader", () => zero.call("LEADER")))[0]) - 1;
   const openAt = (first) =>
-    open(`quorate://${[0, 1, 2].map((n) => `127.0.0.1:${ports[(first + n) % 3]}`)}/1`);
+    open(`quorate://${[0, 1, 2].map((n) => `127.0.0.1:${ports[(first + n) % 3]}`)}/1?prefer=first`);
   const [q, atFollower] = [await openAt(leader), await openAt(leader + 1)];
   const last = 60;
   const update = (number) => ({ number: String(number), [`only-in-${number}`]: "" });

@@ -118,8 +118,8 @@ test("the error for a URL names the fault and never the password", () => {
     ["quorate://app:hunter2@[::1", "has no host"],
     ["quorate://a?password=hunter2", "no options"],
     ["quorate://a?prefer=leader&password=hunter2", "no options"],
-    ["quorate://a?prefer=hunter2", "only one value"],
-    ["quorate://a/1?prefer", "only one value"],
+    ["quorate://a?prefer=hunter2", "leader or first"],
+    ["quorate://a/1?prefer", "leader or first"],
   ]) {
     const isRight = (error) => error.message.includes(fault) && !inspect(error).includes("hunter2");
     assert.throws(() => new Client(text), isRight, text);

@@ -61,10 +61,10 @@ impl Load {
         let worker = |number: usize| {
             let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
             let database = if uses_all { [0, 1, 15][number % 3] } else { 0 };
+            // Each node must have clients.
+            let connector = Connector::new(addresses).prefer_leader(false);
             let client = runtime
-                .block_on(
-                    secure(Connector::new(addresses).database(database).allow_previous_level()).connect(),
-                )
+                .block_on(secure(connector.database(database).allow_previous_level()).connect())
                 .expect("the client connects");
             let (rounds, prefix) = (Arc::default(), format!("{prefix}{{worker{number}}}"));
             let pace = (number > 0).then_some(PACE);

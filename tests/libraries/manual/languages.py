@@ -45,11 +45,11 @@ _GO_STANDARD = "cmp context errors fmt log os os/signal slices strconv strings s
 
 
 def _with_test_addresses(lookup: str, source: str) -> str:
-    """`lookup` reads the variable `{}`. The URL loses `prefer`, because tests choose the node."""
+    """`lookup` reads the variable `{}`."""
     source = re.sub(r'"(127\.0\.0\.1)?:8080"', lookup.format("HTTP_ADDRESS"), source)
     source = source.replace(" 8080, ", f" int({lookup.format('HTTP_PORT')}), ")
     source = source.replace("listen(8080, ", f"listen(Number({lookup.format('HTTP_PORT')}), ")
-    return re.sub(r'"quorate://127[^"?]*(\?prefer=leader)?', lookup.format("QUORATE_URL") + ' + "', source)
+    return re.sub(r'"quorate://127[^"?]*', lookup.format("QUORATE_URL") + ' + "', source)
 
 
 def _frame(example: Example, language: str) -> str:

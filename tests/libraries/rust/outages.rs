@@ -96,7 +96,7 @@ async fn a_lost_node_a_reconnect_a_failover_and_a_lost_lock_are_logged() {
     let single = Connector::new([&one]).connect().await.unwrap();
     first.cut.notify_waiters();
     logs.wait_for(&format!("reconnected to the node node=\"{one}\"")).await;
-    let client = Connector::new([&other, &one]).connect().await.unwrap();
+    let client = Connector::new([&other, &one]).prefer_leader(false).connect().await.unwrap();
     second.cut.notify_waiters();
     logs.wait_for(&format!("lost the connection to a node node=\"{other}\" cause=")).await;
     logs.wait_for(&format!("failed over to another node node=\"{one}\" lost=\"{other}\"")).await;

@@ -23,7 +23,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     pub(crate) async fn start(node: &TestNode) -> (Arc<Self>, Client) {
         let (proxy, address) = Self::listen(node).await;
-        (proxy, Connector::new([address]).prefer_leader(false).connect().await.expect("a client"))
+        (proxy, Connector::new([address]).connect().await.expect("a client"))
     }
 
     /// Returns the proxy and its address.

@@ -277,10 +277,10 @@ class Cluster:
         """Returns the messages that wait in a topic."""
         return [fields(message)["body"] for message in self.call("PEEK", topic, "COUNT", 1000)]
 
-    def add_user(self, name: str, prefix: str) -> str:
+    def add_user(self, name: str, prefix: str, *rules: str) -> str:
         """Returns the login for a URL."""
         password = os.urandom(16).hex()
-        self.call("ACL", "SETUSER", name, "on", f">{password}", f"~{prefix}*", "+@all")
+        self.call("ACL", "SETUSER", name, "on", f">{password}", f"~{prefix}*", "+@all", *rules)
         return f"{name}:{password}@"
 
     def problems(self, node: Node, login: str = "") -> list[dict[str, Any]]:

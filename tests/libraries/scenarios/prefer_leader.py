@@ -1,18 +1,21 @@
-"""The URL option `prefer=leader`. It needs a secure cluster, where users tell the clients apart.
+"""Which node a client uses. These scenarios need a secure cluster, where users tell clients apart.
 
 On a busy machine, the leader looks far, or the first search exceeds its 0.3 s. So the gate runs
-this scenario alone, and each check allows the client several searches.
+the scenarios that expect a client at the leader alone, and each check allows several searches.
 """
 
+import socket
 from collections.abc import Sequence
+from contextlib import ExitStack
 from functools import partial
 
 from driver import Driver, body_for
-from nodes import Node, at_once, poll
+from nodes import PATIENCE, Node, at_once, fields, poll
 from proxy import Proxy
-from stage import Stage
+from stage import IN_ORDER, Stage
 
 _LEASE_MS = 300_000
+_RECONNECTS = 10
 
 
 def _lead(stage: Stage, node: Node) -> None:
@@ -21,7 +24,9 @@ def _lead(stage: Stage, node: Node) -> None:
 
 
 def _connect(stage: Stage, client: str, user: str, nodes: Sequence[Node | Proxy]) -> Driver:
-    return stage.connect(client, nodes, user_of=user, options="?prefer=leader")
+    """With one shard, the client needs no option."""
+    options = "?prefer=leader" if stage.cluster.shards > 1 else ""
+    return stage.connect(client, nodes, user_of=user, options=options)
 
 
 def _is_at(stage: Stage, user: str, node: Node) -> bool:
@@ -77,6 +82,13 @@ def prefer_leader(stage: Stage) -> list[str]:
     silent.is_cut = True
     nodes: list[Node | Proxy] = [first, silent, second, leader]
 
+    def check_first_node(client: str) -> None:
+        user, options = f"{client}-first", "" if stage.cluster.shards > 1 else IN_ORDER
+        driver = stage.connect(client, nodes, user_of=user, options=options)
+        _count(stage, driver, user)
+        _wait_until_only_at(stage, user, first)
+        _stop_counting(stage, driver, user)
+
     def start_mover(client: str) -> Driver:
         mover = _connect(stage, client, client, nodes)
         _count(stage, mover, client)
@@ -106,6 +118,7 @@ def prefer_leader(stage: Stage) -> list[str]:
         client: poll(f"{client} begins at the leader", partial(_hold_at_leader, stage, client, nodes))
         for client in stage.clients
     }
+    at_once(check_first_node, stage.clients)
     at_once(partial(_stay_away_from_far_leader, stage), stage.clients)
     movers = dict(zip(stage.clients, at_once(start_mover, stage.clients), strict=True))
     _lead(stage, second)
@@ -115,3 +128,56 @@ def prefer_leader(stage: Stage) -> list[str]:
         _wait_until_only_at(stage, client, second)
     stage.cluster.call("MEMBER", "LEAD", "AUTO")
     return at_once(finish, stage.clients)
+
+
+def default_leader(stage: Stage) -> list[str]:
+    return prefer_leader(stage.with_own_cluster(size=3, shards=1, is_secure=True))
+
+
+def _take_connection(node: Node, cleanup: ExitStack) -> bool:
+    """Logs in, because a new client would replace a connection without a login."""
+    connection = cleanup.enter_context(socket.create_connection(("127.0.0.1", node.port), PATIENCE))
+    connection.sendall(" ".join(node.login).encode() + b"\r\n")
+    return b"BUSY" not in connection.recv(1024)
+
+
+def full_leader(stage: Stage) -> list[str]:
+    stage = stage.with_own_cluster("--max-clients=64", size=3, shards=1, is_secure=True)
+    _lead(stage, stage.leader)
+
+    def start(client: str) -> Driver:
+        driver = stage.connect(client, [stage.leader, *stage.followers])
+        _count(stage, driver, client)
+        assert _is_at(stage, client, stage.followers[0]), f"{client} does not use the next node"
+        return driver
+
+    def finish(driver: Driver) -> str:
+        poll(f"{driver.client} uses the leader", lambda: _is_at(stage, driver.client, stage.leader))
+        return f"{_stop_counting(stage, driver, driver.client)} increments, 1 move"
+
+    with ExitStack() as connections:
+        poll("the leader is full", lambda: not _take_connection(stage.leader, connections))
+        drivers = at_once(start, stage.clients)
+    stage.cluster.wait_until_ready()
+    return at_once(finish, drivers)
+
+
+def user_without_status(stage: Stage) -> list[str]:
+    stage = stage.with_own_cluster(size=3, shards=1, is_secure=True)
+
+    def reconnect_often(client: str) -> str:
+        user, key = stage.user(client), stage.name(client, "counter")
+        driver = stage.connect(client, rules=["-status"])
+        _count(stage, driver, client)
+        for _ in range(_RECONNECTS):
+            for node in stage.cluster.nodes:
+                node.call("CLIENT", "KILL", "USER", user)
+            driver.wait_for("counted", key, int(stage.cluster.call("GET", key)) + 2)
+        entries = [fields(entry) for node in stage.cluster.nodes for entry in node.call("ACL", "LOG", 128)]
+        refusals = sum(entry["count"] for entry in entries if entry["username"] == user)
+        # One for each node. On a busy machine, a search can end before its refusals arrive.
+        assert refusals < _RECONNECTS, f"{client} was refused {refusals} times"
+        _stop_counting(stage, driver, client)
+        return f"{_RECONNECTS} reconnects, {refusals} refusals"
+
+    return at_once(reconnect_often, stage.clients)

@@ -72,7 +72,7 @@ def find_drivers(clients: list[str], server: str, may_skip: bool) -> dict[str, l
 def play(cluster: Cluster, clients: dict[str, list[str]], scenario: Scenario) -> str | None:
     """Returns the report of a failure."""
     begun_at = time.monotonic()
-    title = f"shards: {cluster.shards:<3}{scenario.__name__:20}"
+    title = f"shards: {cluster.shards:<3}{scenario.__name__:22}"
     clients = {name: command for name, command in clients.items() if scenario not in LEFT_OUT.get(name, ())}
     if not clients:
         print(f"{title}skipped: it does not apply to these clients\n", end="", flush=True)

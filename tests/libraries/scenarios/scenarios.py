@@ -15,21 +15,21 @@ from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
 from orders import orders
 from outcomes import outcomes
-from prefer_leader import prefer_leader
-from stage import Scenario, Stage, for_each_client
+from prefer_leader import default_leader, full_leader, prefer_leader, user_without_status
+from stage import IN_ORDER, Scenario, Stage, for_each_client
 from step_outcomes import step_outcomes
 
 
-def _kill(stage: Stage, node: Node) -> list[str]:
-    loads = stage.loads()
+def _kill(stage: Stage, node: Node, options: str = IN_ORDER) -> list[str]:
+    loads = stage.loads(options)
     node.signal(signal.SIGKILL)
     at_once(Load.wait_for_progress, loads)
     node.start()
     return at_once(Load.finish, loads)
 
 
-def _freeze(stage: Stage, node: Node) -> list[str]:
-    loads = stage.loads()
+def _freeze(stage: Stage, node: Node, options: str = IN_ORDER) -> list[str]:
+    loads = stage.loads(options)
     node.signal(signal.SIGSTOP)
     at_once(Load.wait_for_progress, loads)
     # The node now passes on the requests that it received before, and that were sent again.
@@ -47,12 +47,20 @@ def kill_leader(stage: Stage) -> list[str]:
     return _kill(stage, stage.leader)
 
 
+def kill_chosen_leader(stage: Stage) -> list[str]:
+    return _kill(stage, stage.leader, options="")
+
+
 def freeze_own_node(stage: Stage) -> list[str]:
     return _freeze(stage, stage.followers[0])
 
 
 def freeze_leader(stage: Stage) -> list[str]:
     return _freeze(stage, stage.leader)
+
+
+def freeze_chosen_leader(stage: Stage) -> list[str]:
+    return _freeze(stage, stage.leader, options="")
 
 
 def silent_first_node(stage: Stage) -> list[str]:
@@ -71,16 +79,19 @@ def first_node_cut_off(stage: Stage) -> list[str]:
         driver.wait_for("published", topic)
         assert stage.cluster.bodies(topic) == ["once"]
 
-    loads = stage.loads()
+    def connect(client: str) -> Driver:
+        return stage.connect(client, options=IN_ORDER)
+
+    loads = stage.loads(IN_ORDER)
     # Unlike the loads, these clients have no waiting request that makes them watch their node.
-    idle_drivers = at_once(stage.connect, stage.clients)
+    idle_drivers = at_once(connect, stage.clients)
     at_once(lambda driver: put(driver, "before"), idle_drivers)
     node = stage.followers[0]
     proxy = stage.cluster.peer_proxies[node]
     proxy.is_cut = True
     poll("the node misses its leader", lambda: not node.is_ready())
     at_once(lambda driver: put(driver, "old"), idle_drivers)
-    at_once(lambda client: put(stage.connect(client), "new"), stage.clients)
+    at_once(lambda client: put(connect(client), "new"), stage.clients)
     at_once(Load.wait_for_progress, loads)
     proxy.is_cut = False
     return at_once(Load.finish, loads)
@@ -109,7 +120,7 @@ def majority_away(stage: Stage) -> list[str]:
 
 
 def rolling_restart(stage: Stage) -> list[str]:
-    loads = stage.loads()
+    loads = stage.loads(IN_ORDER)
     # In this order, the clients lose their node each time.
     for node in [*stage.followers, stage.leader]:
         node.signal(signal.SIGTERM)
@@ -171,8 +182,10 @@ def frozen_client(stage: Stage, client: str) -> str:
 FOR_ALL_CLUSTERS: list[Scenario] = [
     kill_own_node,
     kill_leader,
+    kill_chosen_leader,
     freeze_own_node,
     freeze_leader,
+    freeze_chosen_leader,
     silent_first_node,
     dropped_replies,
     majority_away,
@@ -184,8 +197,14 @@ FOR_ALL_CLUSTERS: list[Scenario] = [
     wait_scenarios.frozen_candidates,
     wait_scenarios.members_return,
 ]
-FOR_SECURE_CLUSTERS: list[Scenario] = [revoked_user, prefer_leader]
-NEED_AN_IDLE_MACHINE: list[Scenario] = [prefer_leader]
+FOR_SECURE_CLUSTERS: list[Scenario] = [
+    revoked_user,
+    user_without_status,
+    prefer_leader,
+    default_leader,
+    full_leader,
+]
+NEED_AN_IDLE_MACHINE: list[Scenario] = [prefer_leader, default_leader, full_leader]
 """These run only if `--scenario` names them."""
 FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     *refusal_scenarios.ALL,
@@ -207,6 +226,9 @@ LEFT_OUT: dict[str, list[Scenario]] = {
     "rust": [named_jobs, step_outcomes],
     # These scenarios test the connection, which `rust` has too.
     RUST_TASKS: [
+        kill_chosen_leader,
+        freeze_chosen_leader,
+        user_without_status,
         holder_cut_off,
         frozen_client,
         silent_first_node,

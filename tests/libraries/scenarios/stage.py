@@ -8,6 +8,9 @@ from load import Load
 from nodes import Cluster, Node, at_once
 from proxy import Proxy, RecordingProxy, RefusingProxy
 
+IN_ORDER = "?prefer=first"
+"""For a scenario that is about the first node of the URL."""
+
 
 class Stage:
     """What one scenario uses. Each client has its own names and user in each scenario."""
@@ -50,8 +53,8 @@ class Stage:
         """Returns a stage with a new cluster of one node, which has these settings."""
         return self.with_own_cluster(*flags, size=1, shards=1)
 
-    def with_own_cluster(self, *flags: str, size: int, shards: int) -> Stage:
-        cluster = Cluster(self.leader.command[0], *flags, size=size, shards=shards)
+    def with_own_cluster(self, *flags: str, size: int, shards: int, is_secure: bool = False) -> Stage:
+        cluster = Cluster(self.leader.command[0], *flags, size=size, shards=shards, is_secure=is_secure)
         self._cleanup.callback(cluster.close)
         stage = Stage(cluster, self.clients, self._name, self._cleanup)
         stage.drivers = self.drivers
@@ -63,17 +66,19 @@ class Stage:
         nodes: Sequence[Node | Proxy] = (),
         *,
         user_of: str = "",
+        rules: Sequence[str] = (),
         options: str = "",
     ) -> Driver:
-        """Starts a driver, which uses the first of `nodes`. By default, that is a follower.
+        """Starts a driver with the addresses of `nodes`. By default, these begin with a follower.
 
-        With `user_of`, it logs in as the user of that client. `options` end the URL.
+        With `user_of`, it logs in as the user of that client. `rules` restrict the user, and
+        `options` end the URL.
         """
         hosts = ",".join(node.address for node in nodes or [*self.followers, self.leader]) + options
         settings = {"QUORATE_URL": f"quorate://{hosts}"}
         if self.cluster.ca_file:
             user = self.user(user_of or client)
-            login = self.cluster.add_user(user, f"{user}:")
+            login = self.cluster.add_user(user, f"{user}:", *rules)
             settings = {
                 "QUORATE_URL": f"quorates://{login}{hosts}",
                 "QUORATE_CA_FILE": str(self.cluster.ca_file),
@@ -87,13 +92,13 @@ class Stage:
         driver.kill()
         self.drivers.remove(driver)
 
-    def load(self, client: str, nodes: Sequence[Node | Proxy] = ()) -> Load:
-        load = Load(self.cluster, self.connect(client, nodes), f"{self.user(client)}:")
+    def load(self, client: str, nodes: Sequence[Node | Proxy] = (), options: str = "") -> Load:
+        load = Load(self.cluster, self.connect(client, nodes, options=options), f"{self.user(client)}:")
         load.start()
         return load
 
-    def loads(self) -> list[Load]:
-        return at_once(self.load, self.clients)
+    def loads(self, options: str = "") -> list[Load]:
+        return at_once(lambda client: self.load(client, options=options), self.clients)
 
 
 Scenario = Callable[[Stage], list[str]]

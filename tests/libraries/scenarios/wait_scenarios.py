@@ -6,7 +6,7 @@ import time
 from driver import Driver
 from job_scenarios import Jobs
 from nodes import Cluster, at_once, fields, poll
-from stage import Stage, for_each_client
+from stage import IN_ORDER, Stage, for_each_client
 
 
 def _addresses(cluster: Cluster, lock: str, role: str = "holders") -> list[str]:
@@ -18,7 +18,7 @@ def abandoned_requests(stage: Stage) -> list[str]:
     jobs = {client: Jobs(stage, client, max_deliver=1) for client in stage.clients}
 
     def start(client: str) -> Driver:
-        driver = jobs[client].handle(stage.connect(client), 1)
+        driver = jobs[client].handle(stage.connect(client, options=IN_ORDER), 1)
         jobs[client].publish("pass")
         jobs[client].check(driver)
         return driver
@@ -112,7 +112,7 @@ def members_return(stage: Stage) -> list[str]:
 
 def observer_cut_off(stage: Stage) -> list[str]:
     def follow(client: str) -> Driver:
-        driver, key = stage.connect(client), stage.name(client, "key")
+        driver, key = stage.connect(client, options=IN_ORDER), stage.name(client, "key")
         driver.send("follow", key)
         driver.wait_for("saw", key)
         stage.cluster.call("SET", key, 1)

@@ -135,7 +135,7 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
     let notes = plane.succeed("helm", &format!("install quorate CHART {REQUIRED}"));
     assert!(notes.contains("exec quorate-1 -- quorate status"), "{notes}");
     let pods = [1, 2, 3].map(|id| format!("quorate-{id}.quorate-nodes.apps.svc.cluster.local:7411"));
-    assert!(notes.contains(&format!("@{}?prefer=leader\n", pods.join(","))), "{notes}");
+    assert!(notes.contains(&format!("@{}\n", pods.join(","))), "{notes}");
     plane.wait_for(NODE_IDS, "1 2 3");
     let template = plane.succeed("kubectl", TEMPLATE);
 

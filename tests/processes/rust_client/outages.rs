@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Set};
+use quorate_client::{Client, Connector, Set};
 use quorate_harness::Cluster;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
 async fn connect(cluster: &Cluster, first: usize) -> Client {
     let addresses = (0..3).map(|n| cluster.address((first + n - 1) % 3 + 1).to_string());
-    Client::connect(addresses).await.expect("a node serves clients")
+    Connector::new(addresses).prefer_leader(false).connect().await.expect("a node serves clients")
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_client::{Client, Error, Lock, Options, Subscribe};
+use quorate_client::{Client, Connector, Error, Lock, Options, Subscribe};
 use quorate_protocol::command::find_number;
 use quorate_protocol::frame::{self, Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
@@ -112,6 +112,11 @@ async fn begin_with(options: Options, shards: u64) -> (Client, TcpListener, Peer
     (connecting.await.expect("the task completes").expect("the session is open"), listener, peer)
 }
 
+/// A scripted node would take a search for the leader for the client's connection.
+async fn connect_in_order(addresses: [String; 2]) -> Result<Client, Error> {
+    Connector::new(addresses).prefer_leader(false).connect().await
+}
+
 fn incr(client: &Client) -> tokio::task::JoinHandle<Result<i64, Error>> {
     let client = client.clone();
     tokio::spawn(async move { client.incr("n", 1).await })
@@ -121,7 +126,7 @@ fn incr(client: &Client) -> tokio::task::JoinHandle<Result<i64, Error>> {
 async fn the_client_passes_a_node_that_is_too_old_or_does_not_know_the_level_yet() {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let addresses = listeners.each_ref().map(|it| it.local_addr().expect("it is bound").to_string());
-    let connecting = tokio::spawn(Client::connect(addresses));
+    let connecting = tokio::spawn(connect_in_order(addresses));
     for (listener, code) in listeners.iter().zip([Code::Err, Code::Loading]) {
         let mut peer = Peer::accept(listener);
         let request = peer.receive_any();
@@ -427,7 +432,7 @@ async fn a_silent_node_gets_a_reset_and_the_next_one_only_the_rest_of_a_wait() {
 async fn begin_with_two_nodes() -> (Client, TcpListener, Peer) {
     let [first, second] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let addresses = [&first, &second].map(|it| it.local_addr().expect("the listener is bound").to_string());
-    let connecting = tokio::spawn(Client::connect_with(addresses, Options::default()));
+    let connecting = tokio::spawn(connect_in_order(addresses));
     let mut peer = Peer::accept(&first);
     peer.serve("SESSION OPEN 0", opened(640, 1));
     (connecting.await.expect("the task completes").expect("the session is open"), second, peer)

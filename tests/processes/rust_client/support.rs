@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Options};
+use quorate_client::{Client, Connector, Options};
 use quorate_harness::Cluster;
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
@@ -16,7 +16,8 @@ fn addresses(cluster: &Cluster, first: usize) -> Vec<String> {
 /// Connects a client whose time limits are long enough for an election on a busy machine.
 pub(super) async fn connect(cluster: &Cluster, first: usize) -> Client {
     let options = Options { timeout: Some(MINUTE), retry: MINUTE, connect: MINUTE, ..Options::default() };
-    Client::connect_with(addresses(cluster, first), options).await.expect("a node serves clients")
+    let connector = Connector::new(addresses(cluster, first)).prefer_leader(false).options(options);
+    connector.connect().await.expect("a node serves clients")
 }
 
 /// Fails the test if the future hangs.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::park_timeout;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_client::Lock;
+use quorate_client::{Connector, Lock};
 use quorate_harness::{Client, Cluster, millis, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
@@ -81,7 +81,8 @@ fn waiters(flags: &Flags) {
     holder.ask("LOCK crowd");
     let addresses = [follower, follower % 3 + 1, leader].map(|node| cluster.address(node).to_string());
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    let connect = |_| runtime.block_on(quorate_client::Client::connect(&addresses)).expect("the node runs");
+    let connector = Connector::new(addresses).prefer_leader(false);
+    let connect = |_| runtime.block_on(connector.connect()).expect("the node runs");
     let (clients, mut waits) = (Vec::from_iter((0..flags.clients).map(connect)), JoinSet::new());
     for (n, client) in clients.iter().cloned().cycle().take(flags.waiters).enumerate() {
         let options = Lock::owned_by(format!("o{n}")).wait(Duration::from_secs(600));

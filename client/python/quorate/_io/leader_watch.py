@@ -1,16 +1,14 @@
-"""Moves a client with `prefer=leader` to a new leader, if that costs it nothing.
+"""Moves a client to a new leader, if that costs it nothing.
 
 Invariant: a connection is left only while it has no request, and only if the client has never
 asked for anything that ends with a connection.
 """
 
-import math
 from collections.abc import Callable
 
-from .._errors import RefusedError
 from .._protocol.channel import Channel
 from .._protocol.commands import names
-from .._protocol.leader_search import IN_BACKGROUND, LeaderSearch, is_leader
+from .._protocol.leader_search import IN_BACKGROUND, LeaderSearch, is_leader, lacks_right
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._protocol.url import Url
@@ -46,16 +44,16 @@ class LeaderWatch:
         self._pause = _FIRST_PAUSE
         self._check_at = clock() + _FIRST_PAUSE
         self._leader: int | None = None
-        self._is_bound = False
+        self._has_ended = False
 
     def before(self, request: Request) -> None:
-        if self._is_bound:
+        if self._has_ended:
             return
         if self._leader is not None and self._channel.is_idle:
             leader, self._leader = self._leader, None
             self._channel.move_to(leader)
-        if _binds(request.words):
-            self._is_bound = True
+        if _binds(request.words) or not (self._search.is_on and self._channel.seeks_leader):
+            self._has_ended = True
         elif clock() >= self._check_at:
             self._pause = min(2 * self._pause, _PAUSE_MAX)
             self._check_at = clock() + self._pause
@@ -68,9 +66,9 @@ class LeaderWatch:
 
     def _on_status(self, request: Request) -> None:
         self._leader = None
-        if isinstance(request.error, RefusedError) and request.error.code == "NOPERM":
+        if lacks_right(request.error):
             # Each further attempt would add a line to the node's ACL LOG.
-            self._check_at = math.inf
+            self._has_ended = True
         elif not (request.error or is_leader(request.reply) or self._search.is_running):
             # A reply that waits for the next call to be read would count as a long round trip.
             self._runtime.background_requests += 1

@@ -20,7 +20,7 @@ log = logging.getLogger("quorate")
 class Transport:
     def __init__(self, url: Url, runtime: Runtime) -> None:
         if len(url.addresses) == 1 or not runtime.may_outlast_calls():
-            url = replace(url, prefers_leader=False)
+            url = replace(url, prefer="first")
         self.runtime = runtime
         self.database = url.database
         self.is_closed = False
@@ -35,7 +35,7 @@ class Transport:
         self._cleanups: set[Request] = set()
         self._closers: list[Event] = []
         first = self._add_channel()
-        self._leader_watch = LeaderWatch(url, runtime, first, self.start) if url.prefers_leader else None
+        self._leader_watch = LeaderWatch(url, runtime, first, self.start) if first.seeks_leader else None
         runtime.on_interrupt = self._reset
         runtime.on_fork = self._forget_after_fork
 

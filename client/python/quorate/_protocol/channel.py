@@ -89,6 +89,10 @@ class Channel:
         return self._connection.turn
 
     @property
+    def seeks_leader(self) -> bool:
+        return self._connection.seeks_leader
+
+    @property
     def is_idle(self) -> bool:
         """True if it has a connection, and awaits no reply."""
         return self._connection.is_ready and not self._open and not self._sent

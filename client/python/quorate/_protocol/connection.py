@@ -96,9 +96,7 @@ class Connection:
         self._round: list[Error] = []
         self._troubles: dict[Address, str] = {}
         self._refusal: RefusedError | None = None
-        self._search: LeaderSearch | None = None
-        if url.prefers_leader:
-            self._search = LeaderSearch(url, host, BEFORE_CONNECTING, self._on_search_done)
+        self._search = LeaderSearch(url, host, BEFORE_CONNECTING, self._on_search_done)
         self._nodes_to_search = len(url.addresses)
         """How many addresses the next attempt to connect asks for the leader."""
 
@@ -110,6 +108,10 @@ class Connection:
     @property
     def address(self) -> Address:
         return self._url.addresses[self._turn % len(self._url.addresses)]
+
+    @property
+    def seeks_leader(self) -> bool:
+        return self._search.is_on
 
     @property
     def has_room(self) -> bool:
@@ -134,7 +136,7 @@ class Connection:
     def trouble(self) -> str:
         """Says why there is no connection."""
         troubles = dict(self._troubles)
-        if self._wire is not None or self._is_searching():
+        if self._wire is not None or self._search.is_running:
             troubles.setdefault(self.address, "no answer")
         return "; ".join(f"{address}: {why}" for address, why in troubles.items())
 
@@ -144,13 +146,13 @@ class Connection:
 
     def open(self) -> None:
         """Connects, now or after the pause that earlier failures require."""
-        if self._wire is not None or self._is_searching():
+        if self._wire is not None or self._search.is_running:
             return
         if clock() < self._dial_at:
             self._alarm.set(self._dial_at)
             return
         count, self._nodes_to_search = self._nodes_to_search, 0
-        if self._search and count > 1:
+        if self._search.is_on and count > 1:
             self._search.begin(self._turn, count)
             return
         self._wire = self._host.dial(self.address, self._turn // len(self._url.addresses), self)
@@ -162,8 +164,7 @@ class Connection:
         self._turn += index - self._turn % len(self._url.addresses)
 
     def close(self) -> None:
-        if self._search:
-            self._search.cancel()
+        self._search.cancel()
         wire, self._wire = self._wire, None
         self.is_ready = self._is_pinging = False
         self._input = bytearray()
@@ -234,9 +235,6 @@ class Connection:
                 self._end_round()
         if self._user.needs_node():
             self.open()
-
-    def _is_searching(self) -> bool:
-        return self._search is not None and self._search.is_running
 
     def _on_search_done(self, leader: int | None) -> None:
         if leader is not None:

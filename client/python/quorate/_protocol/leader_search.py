@@ -1,4 +1,4 @@
-"""Finds the address of the node that leads shard 0, for the URL option `prefer=leader`.
+"""Finds the address of the node that leads shard 0.
 
 Each node is asked for its own role, on a connection that serves nothing else. So the names that
 the nodes announce do not matter, and a failure here never fails a request.
@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .._errors import Error
+from .._errors import Error, RefusedError
 from . import frames
 from .ports import Host, clock
 from .url import Url
@@ -31,6 +31,10 @@ def is_leader(status: Any) -> bool:
     return isinstance(status, dict) and status.get("role") == b"leader"
 
 
+def lacks_right(reply: Any) -> bool:
+    return isinstance(reply, RefusedError) and reply.code == "NOPERM"
+
+
 class _Probe:
     """Asks one node for its role, and measures its round trip."""
 
@@ -40,11 +44,18 @@ class _Probe:
         self.index = index
         self.leads = False
         self.has_ended = False
+        self.is_futile = False
+        """No search can succeed: the cluster has several shards, or the user lacks a right."""
         self.round_trip: float | None = None
         """It is set when the node has answered all commands."""
         self._on_end = on_end
-        self._commands = [[b"PING"]] * pings + [[b"STATUS"]] + ([[b"AUTH", *url.login]] if url.login else [])
+        self._commands = [[b"PING"]] * pings + [[b"STATUS"]]
         """The last one is sent first."""
+        if url.prefer == "automatic":
+            # STATUS lists only the shards that this node holds.
+            self._commands.append([b"SHARDS"])
+        if url.login:
+            self._commands.append([b"AUTH", *url.login])
         self._input = bytearray()
         self._sent_at = 0.0
         self._shortest = math.inf
@@ -80,10 +91,12 @@ class _Probe:
         self._wire.write(frame)
 
     def _on_reply(self, reply: Any, elapsed: float) -> None:
-        if isinstance(reply, Error):
+        command = self._commands.pop()[0]
+        has_several_shards = command == b"SHARDS" and isinstance(reply, list) and len(reply) > 1
+        self.is_futile = has_several_shards or lacks_right(reply)
+        if self.is_futile or isinstance(reply, Error):
             self._end()
             return
-        command = self._commands.pop()[0]
         if command == b"STATUS":
             self.leads = is_leader(reply)
         elif command == b"PING":
@@ -104,6 +117,8 @@ class LeaderSearch:
 
     def __init__(self, url: Url, host: Host, effort: Effort, on_done: Callable[[int | None], None]) -> None:
         """`on_done` gets the index of the leader's address, or None if no leader is near."""
+        self.is_on = url.prefer != "first"
+        """False after a futile probe. Each further refusal would appear in the node's ACL LOG."""
         self._url = url
         self._host = host
         self._effort = effort
@@ -134,8 +149,12 @@ class LeaderSearch:
     def _decide(self) -> None:
         if not self._probes:
             return
+        if any(probe.is_futile for probe in self._probes):
+            self.is_on = False
+            self._finish(None)
+            return
         is_late = clock() >= self._deadline
-        # Without the option, the client would use the first node that answers.
+        # Without a search, the client would use the first node that answers.
         usual: float | None = None
         is_complete = True
         for probe in self._probes:

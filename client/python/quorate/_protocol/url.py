@@ -1,4 +1,4 @@
-"""The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=leader`.
+"""The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=first`.
 
 Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 """
@@ -6,7 +6,7 @@ Invariant: no error quotes a part of a URL. In a malformed one, any part may be 
 import ipaddress
 import re
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from .._errors import UsageError
@@ -20,6 +20,11 @@ _SCHEMES = {
 }
 DATABASES = range(16)
 _PATHS = {"": 0, "/": 0} | {f"/{number}": number for number in DATABASES}
+
+
+Preference = Literal["automatic", "leader", "first"]
+"""The option `prefer`. Without it, a client prefers the leader if the cluster has one shard."""
+_PREFERENCES: dict[str, Preference] = {"prefer=leader": "leader", "prefer=first": "first"}
 
 
 class Address(NamedTuple):
@@ -36,7 +41,7 @@ class Url:
     is_tls: bool
     login: tuple[bytes, bytes] | None = field(repr=False)
     database: int = 0
-    prefers_leader: bool = False
+    prefer: Preference = "automatic"
     allows_plain_login: bool = False
 
     def check_login_without_tls(self) -> None:
@@ -74,15 +79,15 @@ def _parse(text: str) -> Url:
     login, has_login, rest = rest.rpartition("@")
     hosts = re.split("[/?#]", rest)[0]
     path, has_options, query = rest[len(hosts) :].partition("?")
-    options = set(query.split("&")) if has_options else set()
-    unknown = options - {"prefer=leader", "tls=off"}
+    options = query.split("&") if has_options else []
+    unknown = set(options) - {*_PREFERENCES, "tls=off"}
+    preferences = [_PREFERENCES[option] for option in options if option in _PREFERENCES]
     if any(option.partition("=")[0] == "prefer" for option in unknown):
-        raise UsageError("its option prefer has only one value, as in ?prefer=leader")
+        raise UsageError("its option prefer must be leader or first")
     database = _PATHS.get(path)
     if unknown or database is None:
         raise UsageError(
-            "it may have no options but ?prefer=leader and ?tls=off, "
-            "and no path but a database from /0 to /15"
+            "it may have no options but ?prefer and ?tls=off, and no path but a database from /0 to /15"
         )
     if is_tls and "tls=off" in options:
         raise UsageError("its scheme asks for TLS, but it has the option tls=off")
@@ -92,7 +97,7 @@ def _parse(text: str) -> Url:
         is_tls,
         _login(login) if has_login else None,
         database,
-        prefers_leader="prefer=leader" in options,
+        prefer=preferences[-1] if preferences else "automatic",
         allows_plain_login="tls=off" in options,
     )
 

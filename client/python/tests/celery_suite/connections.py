@@ -38,7 +38,7 @@ class UrlTest(SiteTest):
     def test_wrong_urls_name_their_fault_and_no_password(self):
         for rest, fault in (
             ("?visibility_timeout=1", "unknown option"),
-            ("?prefix=a&prefer=secret", "prefer has only one value"),
+            ("?prefix=a&prefer=secret", "prefer must be leader or first"),
             ("?lease=soon", "lease must be"),
             ("?timeout=nan", "timeout must be"),
             (":99999", "port"),

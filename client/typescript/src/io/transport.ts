@@ -198,9 +198,7 @@ export class Transport {
     };
     const channel = new Channel(this.#url, this.#host, toAll, this.#waitBrake);
     this.#channels.push(channel);
-    if (this.#url.prefersLeader && this.#url.addresses.length > 1) {
-      this.#leaderWatch ??= new LeaderWatch(this.#url, this.#host, channel);
-    }
+    if (channel.seeksLeader) this.#leaderWatch ??= new LeaderWatch(this.#url, this.#host, channel);
     if (inUse.size === 0) process.on("exit", closeSessionsAtExit);
     inUse.add(channel);
     return channel;

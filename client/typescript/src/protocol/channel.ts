@@ -95,6 +95,10 @@ export class Channel implements User, OwnNode {
     return this.#connection.turn;
   }
 
+  get seeksLeader(): boolean {
+    return this.#connection.seeksLeader;
+  }
+
   /** Whether it has a connection, and awaits no reply. */
   get isIdle(): boolean {
     return this.#connection.isReady && this.#open.size === 0 && this.#sent.size === 0;

@@ -92,7 +92,7 @@ export class Connection implements Receiver {
   #round: QuorateError[] = [];
   readonly #troubles = new Map<string, string>();
   #refusal: RefusedError | undefined;
-  readonly #search: LeaderSearch | undefined;
+  readonly #search: LeaderSearch;
   /** How many addresses the next attempt to connect asks for the leader. */
   #nodesToSearch: number;
 
@@ -102,9 +102,7 @@ export class Connection implements Receiver {
     this.#user = user;
     this.#alarm = host.alarm(() => this.#check());
     this.#nodesToSearch = url.addresses.length;
-    if (url.prefersLeader) {
-      this.#search = new LeaderSearch(url, host, BEFORE_CONNECTING, (leader) => this.#onSearchDone(leader));
-    }
+    this.#search = new LeaderSearch(url, host, BEFORE_CONNECTING, (leader) => this.#onSearchDone(leader));
   }
 
   /** Selects the address, and by its rounds the IP address of a host that has several. */
@@ -114,6 +112,10 @@ export class Connection implements Receiver {
 
   get address(): Address {
     return this.#url.addresses[this.#turn % this.#url.addresses.length]!;
+  }
+
+  get seeksLeader(): boolean {
+    return this.#search.isOn;
   }
 
   get hasRoom(): boolean {
@@ -128,7 +130,7 @@ export class Connection implements Receiver {
   /** Says why there is no connection. */
   trouble(): string {
     const troubles = new Map(this.#troubles);
-    const isDialing = this.#wire !== undefined || this.#search?.isRunning;
+    const isDialing = this.#wire !== undefined || this.#search.isRunning;
     if (isDialing && !troubles.has(this.address.label)) troubles.set(this.address.label, "no answer");
     return [...troubles].map(([address, why]) => `${address}: ${why}`).join("; ");
   }
@@ -147,14 +149,14 @@ export class Connection implements Receiver {
 
   /** Connects, now or after the pause that earlier failures require. */
   open(): void {
-    if (this.#wire || this.#search?.isRunning) return;
+    if (this.#wire || this.#search.isRunning) return;
     if (this.#host.now() < this.#dialAt) {
       this.#alarm.set(this.#dialAt);
       return;
     }
     const count = this.#nodesToSearch;
     this.#nodesToSearch = 0;
-    if (this.#search && count > 1) return this.#search.begin(this.#turn, count);
+    if (this.#search.isOn && count > 1) return this.#search.begin(this.#turn, count);
     const round = Math.floor(this.#turn / this.#url.addresses.length);
     this.#wire = this.#host.dial(this.address, round, this);
     this.#expectAnswer(this.#troubles.has(this.address.label) ? DIAL_WITHIN_MS : FIRST_DIAL_WITHIN_MS);
@@ -167,7 +169,7 @@ export class Connection implements Receiver {
   }
 
   close(flush: boolean): void {
-    this.#search?.cancel();
+    this.#search.cancel();
     this.#wire?.close(flush);
     this.#wire = undefined;
     this.isReady = this.#isPinging = false;

@@ -1,9 +1,9 @@
-// Finds the address of the node that leads shard 0, for the URL option `prefer=leader`.
+// Finds the address of the node that leads shard 0.
 //
 // Each node is asked for its own role, on a connection that serves nothing else. So the names that
 // the nodes announce do not matter, and a failure here never fails a request.
 
-import { QuorateError } from "../errors.js";
+import { hasCode, QuorateError } from "../errors.js";
 import { FrameError, FrameReader, FrameWriter, type RawReply, type Word } from "./frames.js";
 import type { Alarm, Host, Receiver, Wire } from "./ports.js";
 import type { Url } from "./url.js";
@@ -30,6 +30,8 @@ class Probe implements Receiver {
   readonly index: number;
   leads = false;
   hasEnded = false;
+  /** No search can succeed: the cluster has several shards, or the user lacks a right. */
+  isFutile = false;
   /** It is set when the node has answered all commands. */
   roundTrip: number | undefined;
   readonly #host: Host;
@@ -46,6 +48,8 @@ class Probe implements Receiver {
     this.#host = host;
     this.#onEnd = onEnd;
     this.#commands = [["STATUS"], ...Array.from({ length: pings }, () => ["PING"])];
+    // STATUS lists only the shards that this node holds.
+    if (url.prefer === "automatic") this.#commands.unshift(["SHARDS"]);
     if (url.login) this.#commands.unshift(["AUTH", ...url.login]);
     this.#wire = host.dial(url.addresses[index]!, round, this);
   }
@@ -87,8 +91,10 @@ class Probe implements Receiver {
   }
 
   #onReply(reply: RawReply, elapsed: number): void {
-    if (reply instanceof QuorateError) return this.#end();
     const command = this.#commands.shift()?.[0];
+    const hasSeveralShards = command === "SHARDS" && Array.isArray(reply) && reply.length > 1;
+    this.isFutile = hasSeveralShards || hasCode(reply, "NOPERM");
+    if (this.isFutile || reply instanceof QuorateError) return this.#end();
     if (command === "STATUS") this.leads = isLeader(reply);
     if (command === "PING") this.#shortest = Math.min(this.#shortest, elapsed);
     if (this.#commands.length > 0) return this.#send();
@@ -104,6 +110,8 @@ class Probe implements Receiver {
 
 /** Runs one search at a time. */
 export class LeaderSearch {
+  /** False after a futile probe. Each further refusal would appear in the node's ACL LOG. */
+  isOn: boolean;
   readonly #url: Url;
   readonly #host: Host;
   readonly #effort: Effort;
@@ -113,6 +121,7 @@ export class LeaderSearch {
 
   /** `onDone` gets the index of the leader's address, or nothing if no leader is near. */
   constructor(url: Url, host: Host, effort: Effort, onDone: (leader: number | undefined) => void) {
+    this.isOn = url.prefer !== "first" && url.addresses.length > 1;
     this.#url = url;
     this.#host = host;
     this.#effort = effort;
@@ -142,7 +151,11 @@ export class LeaderSearch {
   }
 
   #decide(isLate: boolean): void {
-    // Without the option, the client would use the first node that answers.
+    if (this.#probes.some((probe) => probe.isFutile)) {
+      this.isOn = false;
+      return this.#finish(undefined);
+    }
+    // Without a search, the client would use the first node that answers.
     let usual: number | undefined;
     let isComplete = true;
     for (const { index, leads, hasEnded, roundTrip } of this.#probes) {

@@ -1,4 +1,4 @@
-// Moves a client with `prefer=leader` to a new leader, if that costs it nothing.
+// Moves a client to a new leader, if that costs it nothing.
 //
 // Invariant: a connection is left only while it has no request, and only if the client has never
 // asked for anything that ends with a connection.
@@ -34,7 +34,7 @@ export class LeaderWatch {
   #pause = FIRST_PAUSE_MS;
   #checkAt: number;
   #leader: number | undefined;
-  #isBound = false;
+  #hasEnded = false;
 
   constructor(url: Url, host: Host, channel: Channel) {
     this.#addresses = url.addresses.length;
@@ -45,12 +45,12 @@ export class LeaderWatch {
   }
 
   before(request: Request): void {
-    if (this.#isBound) return;
+    if (this.#hasEnded) return;
     if (this.#leader !== undefined && this.#channel.isIdle) {
       this.#channel.moveTo(this.#leader);
       this.#leader = undefined;
     }
-    if (binds(request.words)) this.#isBound = true;
+    if (binds(request.words) || !this.#search.isOn || !this.#channel.seeksLeader) this.#hasEnded = true;
     else if (this.#host.now() >= this.#checkAt) this.#check();
   }
 
@@ -71,7 +71,7 @@ export class LeaderWatch {
   #onStatus({ error, reply }: Request): void {
     this.#leader = undefined;
     // Each further attempt would add a line to the node's ACL LOG.
-    if (hasCode(error, "NOPERM")) this.#checkAt = Infinity;
+    if (hasCode(error, "NOPERM")) this.#hasEnded = true;
     if (error || isLeader(reply) || this.#search.isRunning) return;
     this.#search.begin(this.#channel.turn, this.#addresses);
   }

@@ -1,4 +1,4 @@
-// The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=leader`.
+// The URL of a cluster: `quorates://user:password@host1,host2:7411/3?prefer=first`.
 //
 // Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 
@@ -14,12 +14,20 @@ export interface Address {
   label: string;
 }
 
+type Preference = "automatic" | "leader" | "first";
+
+const PREFERENCES = new Map<string, Preference>([
+  ["prefer=leader", "leader"],
+  ["prefer=first", "first"],
+]);
+
 export interface Url {
   addresses: Address[];
   isTls: boolean;
   login: [user: Buffer, password: Buffer] | undefined;
   database: number;
-  prefersLeader: boolean;
+  /** Without the option, a client prefers the leader if the cluster has one shard. */
+  prefer: Preference;
   allowsPlainLogin: boolean;
 }
 
@@ -56,14 +64,14 @@ function parse(text: string): Url {
   if (!parts) throw new Error("it must begin with quorate://, or quorates:// for TLS");
   const [, scheme = "", tls, login, hosts = "", path = "", query] = parts;
   const options = query?.split("&") ?? [];
-  const unknown = options.filter((option) => option !== "prefer=leader" && option !== "tls=off");
+  const unknown = options.filter((option) => !PREFERENCES.has(option) && option !== "tls=off");
   if (unknown.some((option) => /^prefer(=|$)/.test(option))) {
-    throw new Error("its option prefer has only one value, as in ?prefer=leader");
+    throw new Error("its option prefer must be leader or first");
   }
   const database = Number(path.slice(1));
   if (unknown.length > 0 || !/^(\/(1?\d)?)?$/.test(path) || database >= DATABASES) {
     throw new Error(
-      "it may have no options but ?prefer=leader and ?tls=off, and no path but a database from /0 to /15",
+      "it may have no options but ?prefer and ?tls=off, and no path but a database from /0 to /15",
     );
   }
   const allowsPlainLogin = options.includes("tls=off");
@@ -74,7 +82,7 @@ function parse(text: string): Url {
     isTls: tls !== "",
     login: login === undefined ? undefined : parseLogin(login),
     database,
-    prefersLeader: options.includes("prefer=leader"),
+    prefer: options.flatMap((option) => PREFERENCES.get(option) ?? []).at(-1) ?? "automatic",
     allowsPlainLogin,
   };
 }

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_client::{Client, Options};
+use quorate_client::{Client, Connector, Options};
 use quorate_harness::rng::Rng;
 
 use super::results::{Ledger, Phase, lock};
@@ -37,9 +37,7 @@ impl Clients {
     pub(super) async fn connect(addresses: Vec<String>, n: usize) -> Result<Self, quorate_client::Error> {
         let mut clients = Vec::new();
         for client_index in 0..n {
-            clients.push(Mutex::new(
-                Client::connect_with(addresses_from(&addresses, client_index), OPTIONS).await?,
-            ));
+            clients.push(Mutex::new(connector(&addresses, client_index).connect().await?));
         }
         Ok(Self { addresses, clients })
     }
@@ -63,9 +61,7 @@ impl Clients {
             }
             let client_index = turn % self.clients.len();
             // If the new client cannot connect to any node, the old client stays.
-            if let Ok(client) =
-                Client::connect_with(addresses_from(&self.addresses, client_index), OPTIONS).await
-            {
+            if let Ok(client) = connector(&self.addresses, client_index).connect().await {
                 *lock(&self.clients[client_index]) = client;
             }
         }
@@ -83,4 +79,8 @@ fn addresses_from(addresses: &[String], first: usize) -> Vec<String> {
 /// Waits for a random number of milliseconds in this range.
 pub(super) async fn pause(rng: &mut Rng, range: std::ops::Range<u64>) {
     tokio::time::sleep(Duration::from_millis(rng.between(range))).await;
+}
+
+fn connector(addresses: &[String], client_index: usize) -> Connector {
+    Connector::new(addresses_from(addresses, client_index)).prefer_leader(false).options(OPTIONS)
 }
