@@ -88,7 +88,8 @@ impl Client {
     /// expiry of the hash stay.
     ///
     /// # Errors
-    /// `WRONGTYPE` if the key holds a string; `TOOBIG` beyond 16,384 fields or 8 MiB in the hash.
+    /// `WRONGTYPE` if the key holds a string; `TOOBIG` beyond 16,384 fields in the call or 8 MiB in
+    /// the hash.
     pub async fn set_fields<F: Into<Bytes>, V: Into<Bytes>>(
         &self,
         key: impl Into<Bytes>,

@@ -221,6 +221,10 @@ pub enum LevelChange {
     FillTickets,
     /// QRETRY has the option GROUP.
     GroupsRetriedSingly,
+    /// Only its bytes limit a hash.
+    HashFieldsUnlimited,
+    /// HSCAN has a cursor and a count.
+    HashPages,
 }
 
 impl LevelChange {
@@ -307,6 +311,8 @@ impl LevelChange {
             | Self::SlotsMixed
             | Self::FillTickets
             | Self::GroupsRetriedSingly
+            | Self::HashFieldsUnlimited
+            | Self::HashPages
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

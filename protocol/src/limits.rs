@@ -73,8 +73,13 @@ pub const SCAN_MAX: u32 = 1024;
 pub const SCANNED_KEYS_MAX: u32 = 32_768;
 /// The number of databases.
 pub const DATABASES: usize = 16;
-/// The maximum number of fields of a hash, and of a command on hashes. A write copies the hash.
-pub const HASH_FIELDS_MAX: usize = 16_384;
+/// The maximum number of fields that a command names, and the highest COUNT of HSCAN.
+pub const FIELDS_PER_COMMAND_MAX: usize = 16_384;
+/// The maximum number of fields in one reply, such as that to HGETALL. A node creates a reply in
+/// one step, so other clients wait for it.
+pub const FIELDS_PER_REPLY_MAX: usize = 262_144;
+/// The maximum number of fields of a hash before `LevelChange::HashFieldsUnlimited`.
+pub const HASH_FIELDS_MAX_AT_LEVEL_8: usize = 16_384;
 /// The maximum number of bytes that one command, such as SCAN or KEYS, compares in a shard to find
 /// the names that match a pattern. This limits the time for which the command delays others.
 pub const MATCH_WORK: usize = 1 << 20;

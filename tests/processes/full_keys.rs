@@ -1,21 +1,17 @@
 //! Tests that the log names a key that has grown to its limit, and a missing data type.
 
 use quorate_harness::{Cluster, poll};
-use quorate_protocol::limits::{HASH_FIELDS_MAX, VALUE_MAX};
+use quorate_protocol::limits::VALUE_MAX;
 
 #[test]
 fn with_log_keys_the_log_names_a_full_key_however_it_is_written() {
     let cluster = Cluster::start_logging_keys(1);
     let mut client = cluster.resp_client(1);
     client.ask(["SELECT", "3"]);
-    let fields = Vec::from_iter((0..2 * HASH_FIELDS_MAX).map(|number| number.to_string()));
+    // The count, the name and the two lengths take 11 bytes.
+    let value = "x".repeat(VALUE_MAX - 11);
     for key in ["line\nbreak", "queued", "strict", "scripted"] {
-        for part in fields.chunks(1024) {
-            assert_eq!(
-                client.ask(["HSET", key].into_iter().chain(part.iter().map(String::as_str))).text(),
-                "512"
-            );
-        }
+        assert_eq!(client.ask(["HSET", key, "f", &value]).text(), "1");
     }
     client.ask(["SETRANGE", "text", &(VALUE_MAX - 1).to_string(), "x"]);
     assert!(!cluster.log(1).contains("full key"));

@@ -1,7 +1,7 @@
 //! A key on its way from the source to the cluster, and what can become of it.
 
 use bytes::Bytes;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, KEY_MAX, VALUE_MAX};
+use quorate_protocol::limits::{FIELDS_PER_COMMAND_MAX, KEY_MAX, VALUE_MAX};
 use tokio::time::Instant;
 
 /// What a word needs in memory or in a request besides its bytes, rounded up.
@@ -21,7 +21,9 @@ pub(super) struct Key {
 impl Key {
     /// Returns at least what its commands count for `REQUEST_MAX` in a transaction.
     pub(super) fn transaction_bytes(&self) -> usize {
-        4 * (self.name.len() + 2 * WORD_BYTES) + self.value.bytes() + WORD_BYTES * self.value.fields().len()
+        let fields = self.value.fields().len();
+        let commands = 3 + fields.div_ceil(FIELDS_PER_COMMAND_MAX).max(1);
+        commands * (self.name.len() + 2 * WORD_BYTES) + self.value.bytes() + WORD_BYTES * fields
     }
 }
 
@@ -61,7 +63,6 @@ pub(super) enum Reason {
     Type(String),
     Name,
     TooLarge,
-    TooManyFields,
     TooLargeWithFields,
     FieldDeadlines,
     HiddenFieldDeadlines,
@@ -79,7 +80,7 @@ impl Reason {
         match self {
             Self::Type(_) => "type",
             Self::Name => "name",
-            Self::TooLarge | Self::TooManyFields | Self::TooLargeWithFields => "size",
+            Self::TooLarge | Self::TooLargeWithFields => "size",
             Self::FieldDeadlines | Self::HiddenFieldDeadlines => "field_deadlines",
             Self::Database => "database",
             Self::Unreadable(_) => "unreadable",
@@ -94,7 +95,6 @@ impl Reason {
             Self::Type(name) => format!("its type is {name}; Quorate has only strings and hashes"),
             Self::Name => format!("a name must have 1 to {KEY_MAX} bytes"),
             Self::TooLarge => format!("it is larger than {} MiB", VALUE_MAX >> 20),
-            Self::TooManyFields => format!("it has more than {HASH_FIELDS_MAX} fields"),
             Self::TooLargeWithFields => format!(
                 "with {WORD_BYTES} bytes for each field, it exceeds a transaction; copy it with several HSETs"
             ),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, KEY_MAX, REQUEST_MAX, VALUE_MAX};
+use quorate_protocol::limits::{KEY_MAX, REQUEST_MAX, VALUE_MAX};
 
 use super::key::{DEADLINE_TOLERANCE_MS, Key, Outcomes, Reason, Value, WORD_BYTES, now};
 use super::library_keys::is_library_key;
@@ -18,6 +18,8 @@ use crate::error::CliError;
 const FIELD_DEADLINE_COMMANDS: &[&str] = &["HPTTL", "HTTL", "HPEXPIRETIME", "HEXPIRETIME"];
 /// The source needs memory for each argument of a command.
 const FIELDS_PER_COMMAND_MAX: usize = 128;
+/// A hash with more fields exceeds a transaction, however short they are.
+const TRANSACTION_FIELDS_MAX: usize = REQUEST_MAX / WORD_BYTES;
 
 /// A key whose value is not read yet.
 #[derive(Debug)]
@@ -105,8 +107,8 @@ impl Reader {
         for (key, answer) in keys.into_iter().zip(self.source.exchange().await?) {
             match answer {
                 Answer::Int(bytes) if !key.is_hash => measured.push(Listed { bytes: size(bytes), ..key }),
-                Answer::Int(fields) if size(fields) > HASH_FIELDS_MAX => {
-                    self.skip(key.name, Reason::TooManyFields)
+                Answer::Int(fields) if size(fields) > TRANSACTION_FIELDS_MAX => {
+                    self.skip(key.name, Reason::TooLargeWithFields)
                 }
                 Answer::Int(fields) => hashes.push(Listed { fields: size(fields), ..key }),
                 other => self.set_aside(key.name.clone(), command(&key), other)?,
@@ -178,8 +180,8 @@ impl Reader {
                 self.set_aside(key.name, "HKEYS", answer)?;
                 continue;
             };
-            if fields.len() > HASH_FIELDS_MAX {
-                self.skip(key.name, Reason::TooManyFields);
+            if fields.len() > TRANSACTION_FIELDS_MAX {
+                self.skip(key.name, Reason::TooLargeWithFields);
                 continue;
             }
             fields.iter().for_each(|field| self.source.push(&[b"HSTRLEN", &key.name, field]));
@@ -232,9 +234,6 @@ impl Reader {
                     self.skip(name, Reason::Type("HyperLogLog".into()))
                 }
                 (Some(value), _) if value.bytes() > VALUE_MAX => self.skip(name, Reason::TooLarge),
-                (Some(value), _) if value.fields().len() > HASH_FIELDS_MAX => {
-                    self.skip(name, Reason::TooManyFields)
-                }
                 (_, Answer::Int(ms)) if !is_same_deadline(&ttl_before, ms, read_at - began_at) => {
                     self.changed.push(name)
                 }

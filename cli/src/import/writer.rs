@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error, Transaction};
-use quorate_protocol::limits::{MULTI_MAX, REQUEST_MAX, WATCH_MAX};
+use quorate_protocol::limits::{FIELDS_PER_COMMAND_MAX, MULTI_MAX, REQUEST_MAX, WATCH_MAX};
 use quorate_protocol::op::shard_of;
 
 use super::key::{DEADLINE_TOLERANCE_MS, Key, Outcomes, Reason, Value, now};
@@ -16,7 +16,10 @@ use super::nodes::Clock;
 use crate::cells;
 
 const BATCH_KEYS: usize = WATCH_MAX;
-const _: () = assert!(3 * BATCH_KEYS <= MULTI_MAX, "a key needs up to three commands");
+const _: () = assert!(
+    3 * BATCH_KEYS + REQUEST_MAX / FIELDS_PER_COMMAND_MAX < MULTI_MAX,
+    "a key needs up to three commands, and a large hash needs further ones"
+);
 
 /// The cluster shortens later deadlines, so they all count as equal.
 const DISTANT_UNIX_MS: i64 = 1 << 49;
@@ -68,7 +71,10 @@ impl Writer {
             let reason = match result {
                 Ok(true) => continue,
                 Ok(false) => Reason::Changing,
-                Err(Error::Refused(failure)) if matches!(failure.code, Code::NoPerm | Code::TooBig) => {
+                Err(Error::Refused(failure))
+                    if matches!(failure.code, Code::NoPerm | Code::TooBig)
+                        || (failure.code == Code::ExecAbort && needs_strict_transaction(keys)) =>
+                {
                     Reason::Refused(cells::text(failure.to_string().as_bytes()))
                 }
                 Err(Error::InDoubt(_) | Error::Lost(_)) if restarts < RESTARTS_MAX => {
@@ -89,7 +95,10 @@ impl Writer {
     /// Returns false, and writes nothing, if another client has created one of the keys.
     async fn attempt(&self, keys: &[Key], outcomes: &mut Outcomes) -> Result<bool, Error> {
         let found = self.compare(keys).await?;
-        let (mut transaction, mut planned) = (self.client.transaction().as_in_redis(), Outcomes::default());
+        let (mut transaction, mut planned) = (self.client.transaction(), Outcomes::default());
+        if !needs_strict_transaction(keys) {
+            transaction = transaction.as_in_redis();
+        }
         let now_ms = self.clock.unix_ms(now());
         for (key, found) in keys.iter().zip(found) {
             match found {
@@ -128,9 +137,13 @@ impl Writer {
             (Value::String(value), Some(deadline)) => {
                 transaction.command(["SET".into(), name(), value.clone(), "PXAT".into(), deadline])
             }
-            (Value::Hash(fields), None) => transaction.set_fields(name(), fields.clone()),
-            (Value::Hash(fields), Some(deadline)) => {
-                transaction.set_fields(name(), fields.clone()).command(["PEXPIREAT".into(), name(), deadline])
+            (Value::Hash(fields), deadline) => {
+                let parts = fields.chunks(FIELDS_PER_COMMAND_MAX);
+                let written = parts.fold(transaction, |sum, part| sum.set_fields(name(), part.to_vec()));
+                match deadline {
+                    Some(deadline) => written.command(["PEXPIREAT".into(), name(), deadline]),
+                    None => written,
+                }
             }
         }
     }
@@ -164,6 +177,11 @@ impl Writer {
         };
         Ok(keys.iter().zip(replies.chunks(2)).map(found).collect())
     }
+}
+
+/// A hash that needs several HSETs must not be written in part.
+fn needs_strict_transaction(keys: &[Key]) -> bool {
+    keys.iter().any(|key| key.value.fields().len() > FIELDS_PER_COMMAND_MAX)
 }
 
 /// The order of fields does not count, because Redis changes it.

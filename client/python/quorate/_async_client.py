@@ -348,7 +348,7 @@ class AsyncClient:
     async def set_fields(self, key: Name, fields: Mapping[AnyStr, Value]) -> int:
         """Writes fields of a hash atomically, and keeps its others. Returns how many are new.
 
-        A hash has at most 16,384 fields and 8 MiB.
+        A hash has at most 8 MiB, and one call writes at most 16,384 fields.
         """
         words = pair_words("fields", fields)
         return int(await self.call("HSET", key, *words)) if words else 0

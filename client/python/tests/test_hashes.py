@@ -31,11 +31,12 @@ class HashTest(NodeTest):
         q.set(key, "text")
         self.assertEqual(q.call("TYPE", key), "string")
 
-    def test_wrong_types_and_too_many_fields_are_refused(self):
+    def test_wrong_types_and_too_large_hashes_are_refused(self):
         q, key = self.q, self.name
         self.assertRaisesRegex(TypeError, "must be a dict", q.set_fields, key, "field")
         q.set_fields(key, {str(number): "" for number in range(16_384)})
-        self.assertRaises(quorate.TooLargeError, q.set_fields, key, {"0": "changed", "further": ""})
+        q.set_fields(key, {"long": bytes(7 << 20)})
+        self.assertRaises(quorate.TooLargeError, q.set_fields, key, {"0": "changed", "further": bytes(1 << 20)})
         self.assertEqual(q.get_field(key, "0"), b"")
         self.assertRaisesRegex(quorate.RefusedError, "WRONGTYPE", q.get, key)
         next(states := q.follow_hash(key))

@@ -492,7 +492,7 @@ export class Client {
 
   /**
    * Writes fields of a hash atomically, and keeps its others. Returns how many are new. A hash has
-   * at most 16,384 fields and 8 MiB.
+   * at most 8 MiB, and one call writes at most 16,384 fields.
    */
   async setFields(key: Key, fields: Entries, options: CallOptions = {}): Promise<number> {
     checkCall(options);

@@ -38,12 +38,13 @@ nodeTest("each type of a key can be read", async ({ q, name }) => {
   assert.equal(await q.call("TYPE", [name]), "string");
 });
 
-nodeTest("wrong types and too many fields are refused", async ({ q, name }) => {
+nodeTest("wrong types and too large hashes are refused", async ({ q, name }) => {
   for (const wrong of ["field", null, ["field", "value"], { field: undefined }]) {
     await assert.rejects(q.setFields(name, wrong), TypeError);
   }
   await q.setFields(name, Object.entries(Array(16_384).fill("")));
-  await assert.rejects(q.setFields(name, { 0: "changed", further: "" }), { name: "TooLargeError" });
+  await q.setFields(name, { long: "x".repeat(7 << 20) });
+  await assert.rejects(q.setFields(name, { 0: "changed", further: "x".repeat(1 << 20) }), { name: "TooLargeError" });
   assert.equal(await q.getField(name, "0"), "");
   await assert.rejects(q.get(name), { code: "WRONGTYPE" });
   const states = q.followHash(name);

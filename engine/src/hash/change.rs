@@ -4,8 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, VALUE_MAX};
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::limits::{HASH_FIELDS_MAX_AT_LEVEL_8, VALUE_MAX};
 use quorate_protocol::op::HashChange;
 use quorate_protocol::reply::{Code, Reply};
 use triomphe::Arc;
@@ -22,17 +22,30 @@ use crate::numbers::{SumError, decimal, parse_integer};
 const EDITS_MIN: usize = 64;
 const REBUILD_PARTS: usize = 8;
 
+/// The maximum number of fields of a hash.
+pub(crate) fn fields_max(level: FeatureLevel) -> usize {
+    if level.has(LevelChange::HashFieldsUnlimited) { usize::MAX } else { HASH_FIELDS_MAX_AT_LEVEL_8 }
+}
+
+fn too_large(level: FeatureLevel) -> Reply {
+    let text = if level.has(LevelChange::HashFieldsUnlimited) {
+        format!("a hash can have at most {VALUE_MAX} bytes; spread its fields over several keys")
+    } else {
+        format!(
+            "a hash can have at most {HASH_FIELDS_MAX_AT_LEVEL_8} fields and {VALUE_MAX} bytes; spread them over several keys"
+        )
+    };
+    Reply::error(Code::TooBig, text)
+}
+
 /// Returns the reply, and the new hash unless nothing changes. It has no bytes if no field is left.
-pub(crate) fn apply(hash: &Hash, change: &HashChange) -> (Reply, Option<Hash>) {
+pub(crate) fn apply(hash: &Hash, change: &HashChange, level: FeatureLevel) -> (Reply, Option<Hash>) {
     match changed(hash, change) {
         Err(reply) => (reply, None),
         Ok((reply, new)) if change.removes() && new.count() == hash.count() => (reply, None),
         Ok((reply, new)) if new.count() == 0 => (reply, Some(Hash::MISSING)),
-        Ok((_, new)) if new.count() > HASH_FIELDS_MAX || new.flat_bytes() > VALUE_MAX => {
-            let text = format!(
-                "a hash can have at most {HASH_FIELDS_MAX} fields and {VALUE_MAX} bytes; spread them over several keys"
-            );
-            (Reply::error(Code::TooBig, text), None)
+        Ok((_, new)) if new.count() > fields_max(level) || new.flat_bytes() > VALUE_MAX => {
+            (too_large(level), None)
         }
         Ok((reply, new)) => (reply, Some(new)),
     }
@@ -155,7 +168,7 @@ fn with_one(hash: &[u8], field: &[u8], value: Option<&[u8]>) -> Vec<u8> {
         }
     };
     let mut new = Builder::with_capacity(before.len() + Builder::room_for(field, value) + rest.0.len());
-    new.count = count(hash).min(HASH_FIELDS_MAX).saturating_sub(existed.into());
+    new.count = count(hash).min(hash.len()).saturating_sub(existed.into());
     new.bytes.extend_from_slice(before);
     new.add(field, value);
     new.bytes.extend_from_slice(rest.0);

@@ -4,13 +4,14 @@
 mod change;
 mod format;
 mod index;
+mod page;
 mod query;
 mod stored;
 mod tree;
 
 use quorate_protocol::reply::{Code, Reply};
 
-pub(crate) use change::apply;
+pub(crate) use change::{apply, fields_max};
 pub(crate) use format::{Fields, search_work, tree_search_work};
 pub use format::{count, get};
 pub use index::FieldIndex;

@@ -12,7 +12,7 @@ use super::tree::Tree;
 
 /// A longer hash becomes a tree. It becomes flat again at half of this length, so that one field
 /// that comes and goes does not convert it each time.
-const FLAT_BYTES_MAX: usize = 4096;
+pub(super) const FLAT_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Hash {

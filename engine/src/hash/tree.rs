@@ -10,16 +10,20 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::op::HashPage;
 use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{COUNT_BYTES, Fields, is_same, put_string, to_u32};
+use super::page::{PlacedField, placed};
 
 /// Only a leaf with one field, or with names of equal hashes, is longer.
-const LEAF_BYTES_MAX: usize = 1024;
+pub(super) const LEAF_BYTES_MAX: usize = 1024;
 const BRANCH_BITS: u32 = 2;
 const CHILDREN: usize = 1 << BRANCH_BITS;
 const DEPTH_MAX: u32 = u64::BITS / BRANCH_BITS;
+/// The children of a branch in the order of their positions for HSCAN, whose bits are reversed.
+const CHILDREN_BY_POSITION: [usize; CHILDREN] = [0, 2, 1, 3];
 const PLACE_BYTES: usize = size_of::<u64>();
 /// Removed fields leave their places unused. Up to this ratio, an array is faster than a sort.
 const PLACES_PER_FIELD_MAX: usize = 4;
@@ -128,6 +132,37 @@ impl Node {
         }
     }
 
+    /// Adds the fields from the cursor on, leaf by leaf, until there are enough for the page.
+    fn add_page<'a>(&'a self, mut page: HashPage, depth: u32, fields: &mut Vec<PlacedField<'a>>) {
+        // Deeper branches divide the fields of one position.
+        let (Self::Branch(children), Some(shift)) = (self, u32::BITS.checked_sub((depth + 1) * BRANCH_BITS))
+        else {
+            return self.visit_fields(&mut |stored| {
+                fields.extend(Some(placed(stored.field())).filter(|(position, ..)| *position >= page.cursor));
+            });
+        };
+        for &child in &CHILDREN_BY_POSITION[(page.cursor >> shift) as usize % CHILDREN..] {
+            if fields.len() >= page.count.into() {
+                break;
+            }
+            children[child].add_page(page, depth + 1, fields);
+            page.cursor = 0;
+        }
+    }
+
+    /// Like `leaf_of`, but takes the next child in place of an empty one.
+    fn filled_leaf_near(&self, path: u64, depth: u32) -> &[u8] {
+        match self {
+            Self::Leaf(leaf) => leaf,
+            Self::Branch(children) => (0..CHILDREN)
+                .map(|step| {
+                    children[(child_of(path, depth) + step) % CHILDREN].filled_leaf_near(path, depth + 1)
+                })
+                .find(|leaf| !leaf.is_empty())
+                .unwrap_or_default(),
+        }
+    }
+
     fn visit_fields<'a>(&'a self, visit: &mut impl FnMut(LeafField<'a>)) {
         match self {
             Self::Leaf(leaf) => {
@@ -195,6 +230,20 @@ impl Tree {
         let mut fields = Vec::with_capacity(self.count);
         self.root.visit_fields(&mut |stored| fields.push(stored.field()));
         fields
+    }
+
+    /// The fields that `page::cut` needs.
+    pub(super) fn fields_from(&self, page: HashPage) -> Vec<PlacedField<'_>> {
+        let mut fields = Vec::new();
+        self.root.add_page(page, 0, &mut fields);
+        fields
+    }
+
+    /// The field that a random number selects. As in Redis, the chances are not exactly equal.
+    pub(super) fn random_field(&self, number: u64) -> Option<(&[u8], &[u8])> {
+        let leaf = self.root.filled_leaf_near(number, 0);
+        let index = ((number >> 32) as usize).checked_rem(fields_of(leaf).count())?;
+        fields_of(leaf).nth(index).map(LeafField::field)
     }
 
     pub(crate) fn count(&self) -> usize {

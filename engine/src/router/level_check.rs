@@ -7,8 +7,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::NodeId;
+use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::pending_request::Part;
@@ -29,9 +30,12 @@ impl LevelCheck {
 
     /// Returns an error reply if the parts of a request need a higher level than the cluster has.
     #[inline]
-    pub(super) fn check(&self, parts: &[Part]) -> Result<Option<Reply>, WaitReason> {
+    pub(super) fn check(&self, parts: &mut [Part]) -> Result<Option<Reply>, WaitReason> {
         if self.known >= FeatureLevel::NEWEST {
             return Ok(None);
+        }
+        if !self.known.has(LevelChange::HashPages) {
+            parts.iter_mut().for_each(remove_hash_pages);
         }
         let needed = parts.iter().map(|part| part.work.level()).max();
         let Some(needed) = needed.filter(|needed| *needed > self.known) else { return Ok(None) };
@@ -53,6 +57,15 @@ impl LevelCheck {
     }
 }
 
+/// A leader of the previous release answers each HSCAN with the whole hash, which ends the scan.
+fn remove_hash_pages(part: &mut Part) {
+    let has_page = |op: &Op| matches!(op, Op::HashRead(read) if read.query.page().is_some());
+    if let Some(mut op) = part.work.op().filter(|op| op.commands().iter().any(has_page)).cloned() {
+        op.remove_hash_pages();
+        part.work = op.into();
+    }
+}
+
 /// Returns the error for a command that needs a higher level than the cluster has.
 fn level_error(needed: FeatureLevel, known: FeatureLevel, members: &MemberLevels) -> Reply {
     let behind = members.iter().filter(|(_, level)| *level < needed);
@@ -70,7 +83,6 @@ fn level_error(needed: FeatureLevel, known: FeatureLevel, members: &MemberLevels
 #[cfg(test)]
 mod tests {
     use quorate_protocol::id::ShardId;
-    use quorate_protocol::op::Op;
 
     use super::*;
 
@@ -78,8 +90,8 @@ mod tests {
     fn refused(known: u16, reports: Option<[u16; 3]>) -> Result<Option<String>, WaitReason> {
         let level = |below: u16| FeatureLevel(FeatureLevel::FLOOR.0 - below);
         let members = reports.map(|reports| (1..).map(NodeId).zip(reports.map(level)).collect());
-        let reply =
-            LevelCheck { known: level(known), members }.check(&[Part::new(ShardId::FIRST, Op::DbSize)])?;
+        let reply = LevelCheck { known: level(known), members }
+            .check(&mut [Part::new(ShardId::FIRST, Op::DbSize)])?;
         Ok(reply.and_then(|reply| reply.failure().map(ToString::to_string)))
     }
 

@@ -6,9 +6,10 @@ use super::argument_reader::{Words, failure};
 use super::keys::{page_size, pattern};
 use super::parsed::{Parsed, op};
 use super::waiting_reads::WaitOptions;
-use crate::limits::HASH_FIELDS_MAX;
-use crate::op::{HashChange, HashQuery, HashRead, HashScan, HashWrite, Op, RandomFields};
+use crate::limits::FIELDS_PER_COMMAND_MAX;
+use crate::op::{HashChange, HashPage, HashQuery, HashRead, HashScan, HashWrite, Op, RandomFields};
 use crate::reply::{Code, Failure};
+use crate::wire::Added;
 
 fn read(key: Bytes, query: HashQuery) -> Parsed {
     op(Op::HashRead(HashRead { key, query }))
@@ -19,13 +20,14 @@ fn write(key: Bytes, change: HashChange) -> Parsed {
 }
 
 fn fields(words: &mut Words<'_>) -> Result<Vec<Bytes>, Failure> {
-    words.take_up_to(HASH_FIELDS_MAX, "field")
+    words.take_up_to(FIELDS_PER_COMMAND_MAX, "field")
 }
 
 fn pairs(words: &mut Words<'_>) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let count = words.count_pairs()?;
-    if count > HASH_FIELDS_MAX {
-        let text = format!("a hash can have at most {HASH_FIELDS_MAX} fields; spread them over several keys");
+    if count > FIELDS_PER_COMMAND_MAX {
+        let text =
+            format!("a command can write at most {FIELDS_PER_COMMAND_MAX} fields; send several commands");
         return Err(failure(Code::TooBig, text));
     }
     let pairs = core::mem::take(&mut words.rest).as_chunks().0.iter();
@@ -108,25 +110,27 @@ pub(super) fn get_v(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn scan(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
-    words.number("cursor", 0, u64::MAX).map_err(|_| failure(Code::Err, "invalid cursor"))?;
-    let (mut scan, mut seen) = (HashScan { pattern: None, with_values: true }, 0);
+    let cursor = words.number("cursor", 0, u64::MAX).map_err(|_| failure(Code::Err, "invalid cursor"))?;
+    let mut page = HashPage { cursor: u32::try_from(cursor).unwrap_or(u32::MAX), ..HashPage::FIRST };
+    let (mut scan, mut seen) = (HashScan { pattern: None, page: Added(None), with_values: true }, 0);
     while let Some(option) = words.option(&["MATCH", "COUNT", "NOVALUES"], &mut seen)? {
         match option {
             "MATCH" => scan.pattern = Some(pattern(words)?),
-            "COUNT" => _ = page_size(words)?,
+            "COUNT" => page.count = page_size(words, HashPage::FIRST.count)?,
             _ => scan.with_values = false,
         }
     }
+    scan.page = Added((page != HashPage::FIRST).then_some(page));
     read(key, HashQuery::Scan(scan))
 }
 
 pub(super) fn rand_field(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
     let count = if words.rest.is_empty() { None } else { Some(words.integer()?) };
-    if count.is_some_and(|count| count < 0 && count.unsigned_abs() > HASH_FIELDS_MAX as u64) {
+    if count.is_some_and(|count| count < 0 && count.unsigned_abs() > FIELDS_PER_COMMAND_MAX as u64) {
         return Err(failure(
             Code::Err,
-            format!("value is out of range; the lowest count is -{HASH_FIELDS_MAX}"),
+            format!("value is out of range; the lowest count is -{FIELDS_PER_COMMAND_MAX}"),
         ));
     }
     let with_values = words.option(&["WITHVALUES"], &mut 0)?.is_some();

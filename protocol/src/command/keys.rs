@@ -471,7 +471,7 @@ pub(super) fn scan(words: &mut Words<'_>) -> Parsed {
     while let Some(option) = words.option(&["MATCH", "COUNT", "TYPE"], &mut seen)? {
         match option {
             "MATCH" => scan.pattern = Some(pattern(words)?),
-            "COUNT" => scan.count = page_size(words)?,
+            "COUNT" => scan.count = page_size(words, SCAN_MAX)?,
             _ => match &words.next()?.to_ascii_lowercase()[..] {
                 b"string" => scan.scope.0.get_or_insert_default().only = Some(KeyType::String),
                 b"hash" => scan.scope.0.get_or_insert_default().only = Some(KeyType::Hash),
@@ -482,10 +482,10 @@ pub(super) fn scan(words: &mut Words<'_>) -> Parsed {
     op(Op::Scan(scan))
 }
 
-pub(super) fn page_size(words: &mut Words<'_>) -> Result<u32, Failure> {
+pub(super) fn page_size<T: TryFrom<u64> + Ord>(words: &mut Words<'_>, max: T) -> Result<T, Failure> {
     let count = u64::try_from(words.integer()?).ok().filter(|&count| count > 0);
     let count = count.ok_or_else(|| words.syntax("COUNT must be at least 1"))?;
-    Ok(u32::try_from(count).unwrap_or(SCAN_MAX).min(SCAN_MAX))
+    Ok(T::try_from(count).ok().filter(|count| *count < max).unwrap_or(max))
 }
 
 pub(super) fn flush_all(words: &mut Words<'_>) -> Parsed {

@@ -49,6 +49,10 @@ const fn isolation_level(has_option: bool) -> FeatureLevel {
     if has_option { LevelChange::SuspectsRunAlone.level() } else { FLOOR }
 }
 
+fn hash_read_level(op: &HashRead) -> FeatureLevel {
+    if op.query.page().is_some() { LevelChange::HashPages.level() } else { FLOOR }
+}
+
 fn lock_level(op: &Lock) -> FeatureLevel {
     if op.within.is_empty() { FLOOR } else { LevelChange::NestedLocksSearched.level() }
 }
@@ -170,7 +174,7 @@ commands! {
         Stored(key: Bytes) = 99, "GETV", FLOOR, Takes::Nothing =>
             read(Key(key)).in_multi().large_reply(true);
         /// Reads a hash.
-        HashRead(op: HashRead) = 100, "HGET", FLOOR, Takes::Key(&mut op.key) =>
+        HashRead(op: HashRead) = 100, "HGET", hash_read_level(op), Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi().large_reply(!op.query.is_number()).holds(query_bytes(&op.query));
         /// Returns a hash and its version.
         HashGetV(key: Bytes) = 101, "HGETV", FLOOR, Takes::Key(key) =>

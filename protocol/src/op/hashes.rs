@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::write_proof::Done;
-use crate::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX};
+use crate::limits::{FIELDS_PER_COMMAND_MAX, INTEGER_BYTES_MAX, NUMBER_BYTES_MAX};
+use crate::wire::Added;
 use crate::{wire_enum, wire_struct};
 
 /// The most that a hash stores for a field besides its name and value, and for itself.
@@ -58,6 +59,12 @@ impl HashQuery {
         }
     }
 
+    /// The page of an HSCAN that has a cursor or a count.
+    #[must_use]
+    pub fn page(&self) -> Option<HashPage> {
+        if let Self::Scan(scan) = self { *scan.page } else { None }
+    }
+
     /// Returns true if the reply is a number.
     #[must_use]
     pub fn is_number(&self) -> bool {
@@ -66,15 +73,35 @@ impl HashQuery {
 }
 
 wire_struct! {
-    /// `HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]`. One page has the whole hash.
+    /// `HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct HashScan {
         /// The pattern of the fields to return. `None`: all fields.
         pub pattern: Option<Bytes>,
+        /// `None` stands for `HashPage::FIRST`, and needs no `LevelChange::HashPages`.
+        pub page: Added<HashPage>,
         /// False for NOVALUES.
         pub with_values: bool,
     }
 }
+
+wire_struct! {
+    /// The fields that one HSCAN examines.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct HashPage {
+        /// The position at which the page begins.
+        pub cursor: u32,
+        /// The number of fields.
+        pub count: u16,
+    }
+}
+
+impl HashPage {
+    /// The cursor 0 without COUNT. This page has all fields of each hash that level 8 can store.
+    pub const FIRST: Self = Self { cursor: 0, count: 16_384 };
+}
+
+const _: () = assert!(HashPage::FIRST.count as usize == FIELDS_PER_COMMAND_MAX);
 
 wire_struct! {
     /// `HRANDFIELD key [count [WITHVALUES]]`.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::commands::{Op, list_bytes};
 use super::description::{Change, Description, Names, Place, Wait};
-use super::hashes::HashRead;
+use super::hashes::{HashQuery, HashRead};
 use super::keys::Fence;
 use super::queues::Receipt;
 use super::write_proof::Done;
@@ -177,6 +177,15 @@ impl Op {
         names.sort_unstable();
         names.dedup();
         Done::Int(i64::try_from(names.len()).unwrap_or(i64::MAX))
+    }
+
+    /// Removes the cursor and the count of each HSCAN. See `LevelChange::HashPages`.
+    pub fn remove_hash_pages(&mut self) {
+        match self {
+            Self::HashRead(HashRead { query: HashQuery::Scan(scan), .. }) => scan.page.0 = None,
+            Self::Multi(multi) => multi.commands.0.iter_mut().for_each(Self::remove_hash_pages),
+            _ => {}
+        }
     }
 
     /// The key whose value the node may cache when it gets the reply.

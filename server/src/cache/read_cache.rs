@@ -119,7 +119,7 @@ impl SharedValue {
 
     fn answer(&self, query: &HashQuery) -> Reply {
         match self {
-            Self::Indexed(hash) if !query.fields().is_empty() => {
+            Self::Indexed(hash) if !query.fields().is_empty() || query.page().is_some() => {
                 hash.index.get_or_init(|| FieldIndex::of(&hash.bytes)).answer(&hash.bytes, query)
             }
             _ => hash::answer(self.bytes(), query),

@@ -1,6 +1,7 @@
 //! Databases and hashes at the sizes that caches have.
 
-use quorate_protocol::limits::{HASH_FIELDS_MAX, KEYS_PER_COMMAND_MAX, SCANNED_KEYS_MAX};
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::limits::{HASH_FIELDS_MAX_AT_LEVEL_8, KEYS_PER_COMMAND_MAX, SCANNED_KEYS_MAX};
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
 /// More than two steps of KEYS in one shard.
@@ -88,19 +89,30 @@ fn a_full_cache_costs_no_durable_key() {
 
 #[test]
 fn a_hash_is_refused_beyond_its_limits_and_stays_unchanged() {
+    for level in [FeatureLevel::FLOOR, FeatureLevel::NEWEST] {
+        exceed_the_limits_of_a_hash(level);
+    }
+}
+
+fn exceed_the_limits_of_a_hash(level: FeatureLevel) {
     // Only a command on the long field takes much work.
     let heavy = "HSET h f1 x; HSETNX h f0 x; ";
-    let mut cluster = ThreadCluster::start(Setup::default());
+    let mut cluster = ThreadCluster::start_with(Setup::default(), |config| config.max_level = level);
     let client = cluster.connect(1);
     let mut ask = |commands: &str| cluster.ask(client, commands).pop().expect("there is a reply");
-    assert_eq!(ask(&format!("HSET h{}", numbered(0..HASH_FIELDS_MAX, " f# #"))), HASH_FIELDS_MAX.to_string());
+    assert_eq!(
+        ask(&format!("HSET h{}", numbered(0..HASH_FIELDS_MAX_AT_LEVEL_8, " f# #"))),
+        HASH_FIELDS_MAX_AT_LEVEL_8.to_string()
+    );
     assert_eq!(ask(&format!("HSET h f0 {}", "v".repeat(7 << 20))), "0");
-    for command in [
-        "HSET h f1 x new x",
-        "HINCRBY h new 1",
-        &format!("HSET h f1 {}", "v".repeat(1 << 20)),
-        "HMGET h f0 f0 f0",
-    ] {
+    if level == FeatureLevel::FLOOR {
+        let refusal =
+            "-TOOBIG a hash can have at most 16384 fields and 8388608 bytes; spread them over several keys";
+        assert_eq!([ask("HSET h f1 x new x"), ask("HINCRBY h new 1")], [refusal; 2]);
+    } else {
+        assert_eq!([ask("HSET h new x"), ask("HINCRBY h newer 1")], ["1"; 2]);
+    }
+    for command in [&format!("HSET h f1 {}", "v".repeat(1 << 20)), "HMGET h f0 f0 f0"] {
         assert!(ask(command).starts_with("-TOOBIG"), "{command:.20}");
     }
     assert!(ask(&format!("MULTI; {}EXEC", heavy.repeat(100))).starts_with("-EXECABORT"));

@@ -18,6 +18,7 @@ mod hot_scripts;
 mod inboxes;
 mod jobs;
 mod key_count;
+mod large_hashes;
 mod list_cursors;
 mod live_messages;
 mod long_keys;

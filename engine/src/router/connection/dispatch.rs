@@ -191,7 +191,7 @@ impl Connection {
 
 /// Checks that the leaders can get a request. Returns an error reply if the cluster is too old.
 fn check_cluster(request: &mut PendingRequest, ctx: &mut Context) -> Result<Option<Reply>, WaitReason> {
-    if let Some(refusal) = ctx.level_check.check(&request.parts)? {
+    if let Some(refusal) = ctx.level_check.check(&mut request.parts)? {
         return Ok(Some(refusal));
     }
     request

@@ -37,6 +37,8 @@ pub(super) const CACHED_MAX_US: u64 = 5_000_000;
 /// A node that reads one field gets the whole hash for its cache. What exceeds this size counts
 /// against a rate, so that a large hash that changes often cannot fill a link.
 const SMALL_HASH_BYTES: usize = 2 << 10;
+/// No node caches a hash with more fields. Its flat form and its index would take too long.
+const CACHED_FIELDS_MAX: usize = 16_384;
 const UNASKED_BYTES_PER_US: u64 = 4;
 /// The rate may be used up this far ahead, which is enough for a hash of 256 KiB.
 const UNASKED_BURST_US: u64 = (256 << 10) / UNASKED_BYTES_PER_US;
@@ -200,6 +202,7 @@ impl Invalidations {
         let has_room = paid_until_us <= time.now + UNASKED_BURST_US
             && !cx.full_links.contains(&read.requester.conn.node);
         if (has_room || unasked_bytes == 0)
+            && stored.count() <= CACHED_FIELDS_MAX
             && let Some(grant) = self.grant_for_read(cx, time, read)
         {
             self.hashes_paid_until_us = paid_until_us;

@@ -69,7 +69,7 @@ impl Keys {
             return wrong_type();
         }
         let stored = old.filter(|_| !self.bug.is(Bug::OtherFieldsLost)).and_then(Row::to_hash);
-        let (reply, new) = hash::apply(&stored.unwrap_or(Hash::MISSING), change);
+        let (reply, new) = hash::apply(&stored.unwrap_or(Hash::MISSING), change, ctx.level);
         let Some(new) = new else { return reply };
         if new.count() == 0 {
             self.remove(key);

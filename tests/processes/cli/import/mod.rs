@@ -121,7 +121,7 @@ fn values_are_copied_up_to_the_limits_and_larger_ones_are_not_loaded() {
     let hash = |key: &str, bytes| ["HSET".to_owned(), key.to_owned(), "f".to_owned(), "x".repeat(bytes)];
     for (prefix, more) in [("fits", 0), ("large", 1)] {
         ask(&mut source, &format!("SETRANGE {prefix}:string {} x", VALUE_MAX - 1 + more));
-        let fields: String = (0..16_384 + more).map(|n| format!(" {n} v")).collect();
+        let fields: String = (0..40_000 + more * 100_000).map(|n| format!(" {n} v")).collect();
         ask(&mut source, &format!("HSET {prefix}:fields{fields}"));
     }
     source.pipeline([

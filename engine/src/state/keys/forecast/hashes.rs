@@ -4,7 +4,7 @@
 //! hash is unknown, or if the commands are refused anyway.
 
 use bytes::Bytes;
-use quorate_protocol::limits::{HASH_FIELDS_MAX, MULTI_WORK_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
+use quorate_protocol::limits::{MULTI_WORK_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
 use quorate_protocol::op::{HashChange, HashQuery, HashWrite};
 
 use super::{COMPUTED_DIGITS_MAX, Forecast, Key, MGET_ELEMENT_BYTES, sum_work};
@@ -90,7 +90,7 @@ impl<'a> Forecast<'a> {
         }
         let returns_values = matches!(change, HashChange::Take(_));
         if let Some(stored) = stored {
-            let (reply, new) = hash::apply(&stored, change);
+            let (reply, new) = hash::apply(&stored, change, self.keys.level);
             self.reply_bytes += if returns_values { reply.weight() } else { 0 };
             if let Some(new) = new {
                 self.write(name, |_| Some(true), Key::with_hash(new.stored_at(self.keys.level)));
@@ -102,7 +102,7 @@ impl<'a> Forecast<'a> {
         } else {
             0
         };
-        let fields = (old.fields + change.count()).min(HASH_FIELDS_MAX);
+        let fields = (old.fields + change.count()).min(hash::fields_max(self.keys.level));
         let largest = Key { fields, ..Key::with_len((old.len + added_bytes).min(VALUE_MAX)) };
         self.write(name, |_| None, if change.removes() { Key::MISSING } else { largest });
     }
