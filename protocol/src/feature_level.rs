@@ -225,6 +225,8 @@ pub enum LevelChange {
     HashFieldsUnlimited,
     /// HSCAN has a cursor and a count.
     HashPages,
+    /// `Op::Stored` leaves out the fields of a large hash, and `Op::StoredFields` returns them.
+    HashFieldsSelected,
 }
 
 impl LevelChange {
@@ -313,6 +315,7 @@ impl LevelChange {
             | Self::GroupsRetriedSingly
             | Self::HashFieldsUnlimited
             | Self::HashPages
+            | Self::HashFieldsSelected
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

@@ -43,7 +43,9 @@ pub(crate) use description::Takes;
 pub use description::{Change, Merge};
 pub(crate) use hash_slots::tag_of;
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
-pub use hashes::{HashChange, HashPage, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
+pub use hashes::{
+    HashChange, HashPage, HashQuery, HashRead, HashScan, HashWrite, RandomFields, StoredFields,
+};
 pub use history::{
     EventOutcome, FindName, FindTenantName, ForgetNames, HistoryLimits, ListEvents, TimeRange,
 };

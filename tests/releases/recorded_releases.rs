@@ -131,9 +131,9 @@ fn a_recorded_log_contains_every_command_of_its_level() {
             }
         }
         for (tag, op) in variants::<Op>("Op") {
-            // Only the node itself sends these two reads, for batches of GETs and scripts.
+            // Only the node itself sends these reads, for batches of GETs and scripts.
             let is_logged = |op: &Op| {
-                !matches!(op, Op::Gets(_) | Op::Stored(_))
+                !matches!(op, Op::Gets(_) | Op::Stored(_) | Op::StoredFields(_))
                     && (!op.is_read() || op.may_be_queued() || op.reads_named_keys())
             };
             let is_missing =

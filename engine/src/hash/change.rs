@@ -1,6 +1,6 @@
 //! Computes a hash after a command that changes it.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -120,6 +120,20 @@ fn edited<'a>(
         }
         _ => Hash::Flat(with_many(&hash.to_flat(), edits).into()),
     }
+}
+
+/// Returns a flat hash with those of `names` that exist. An empty field with another name stands
+/// for all others, so that the part exists as long as the hash would. `None` without others.
+pub(crate) fn part_of(tree: &Tree, names: &[Bytes]) -> Option<Bytes> {
+    let names: BTreeSet<&[u8]> = names.iter().map(|name| &name[..]).collect();
+    let placeholder =
+        (0..=names.len() as u64).map(u64::to_le_bytes).find(|name| !names.contains(&name[..]))?;
+    let mut part = Builder::with_capacity(0);
+    part.add(&placeholder, Some(&[]));
+    for name in names {
+        part.add(name, tree.get(name));
+    }
+    (part.count <= tree.count()).then(|| part.finish().into())
 }
 
 /// A hash that is being written.

@@ -11,7 +11,7 @@ mod tree;
 
 use quorate_protocol::reply::{Code, Reply};
 
-pub(crate) use change::{apply, fields_max};
+pub(crate) use change::{apply, fields_max, part_of};
 pub(crate) use format::{Fields, search_work, tree_search_work};
 pub use format::{count, get};
 pub use index::FieldIndex;

@@ -8,7 +8,7 @@ use core::slice;
 use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
-use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
+use super::hashes::{HashChange, HashQuery, HashRead, HashWrite, StoredFields};
 use super::history::{FindName, FindTenantName, ForgetNames, ListEvents};
 use super::jobs::{AwaitJob, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
@@ -170,9 +170,14 @@ commands! {
         /// The replies to a GET of each key. Unlike MGET, it has an error for a hash.
         Gets(keys: Vec<Bytes>) = 98, "GET", FLOOR, Takes::Nothing =>
             read(Keys(keys, Op::Gets, Merge::ByKey)).large_reply(true);
-        /// Returns a value of any type as it is stored, its version, and 1 if it is a hash.
+        /// Returns a value of any type as it is stored, its version, and 1 if it is a hash. For a
+        /// large hash, the reply is that of `StoredFields` without any field.
         Stored(key: Bytes) = 99, "GETV", FLOOR, Takes::Nothing =>
             read(Key(key)).in_multi().large_reply(true);
+        /// Like `Stored`. If the value is only a part of a hash, two numbers follow: how many more
+        /// fields the hash has, and its size.
+        StoredFields(op: StoredFields) = 150, "GETV", LevelChange::HashFieldsSelected.level(), Takes::Nothing =>
+            read(Key(&op.key)).in_multi().large_reply(true).holds(op.fields.as_deref().map_or(0, list_bytes));
         /// Reads a hash.
         HashRead(op: HashRead) = 100, "HGET", hash_read_level(op), Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi().large_reply(!op.query.is_number()).holds(query_bytes(&op.query));

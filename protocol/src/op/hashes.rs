@@ -119,6 +119,17 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// The fields of a large hash that a script needs.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct StoredFields {
+        /// The key.
+        pub key: Bytes,
+        /// `None`: all fields.
+        pub fields: Option<Vec<Bytes>>,
+    }
+}
+
+wire_struct! {
     /// A command that changes a hash.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct HashWrite {

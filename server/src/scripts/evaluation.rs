@@ -13,6 +13,7 @@ use quorate_protocol::op::shard_of_key;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::Dialect;
 
+use super::hash_parts::WantedFields;
 use super::interpreter;
 use super::key_copy::KeyCopy;
 use super::key_values::KeyValues;
@@ -82,6 +83,8 @@ pub(super) struct Evaluation {
     guessed_keys: Vec<Bytes>,
     /// False after guessed keys could not be read, for example because one is in another shard.
     may_guess: bool,
+    /// The fields of large hashes that earlier runs have lacked.
+    fields: WantedFields,
     /// The time that the script sees; `None` until it runs on the present versions of its keys.
     time: Option<ScriptTime>,
     random: Random,
@@ -112,6 +115,7 @@ impl Evaluation {
             successors: Vec::new(),
             guessed_keys: Vec::new(),
             may_guess: true,
+            fields: WantedFields::default(),
             time: None,
             random: Random::new(),
             failed_batches: 0,
@@ -122,8 +126,12 @@ impl Evaluation {
         }
     }
 
-    pub(super) fn with_successors(&self) -> impl Iterator<Item = &Self> {
+    pub(super) fn with_successors(&self) -> impl Iterator<Item = &Self> + Clone {
         std::iter::once(self).chain(&self.successors)
+    }
+
+    pub(super) fn fields_and_args(&self) -> (&WantedFields, &[Bytes]) {
+        (&self.fields, &self.eval.args)
     }
 
     pub(super) fn keys_to_read(&self) -> impl Iterator<Item = &Bytes> {
@@ -195,10 +203,10 @@ impl Evaluation {
         Ok(Run { result, copy, time })
     }
 
-    /// Called after a run that has used keys that were not read. Fails if there is no further run.
+    /// Called after a run that has used unread keys or fields. Fails if there is no further run.
     pub(super) fn add_keys(&mut self, copy: &KeyCopy) -> Result<(), Reply> {
         self.keys.extend(copy.used.iter().cloned());
-        self.incomplete_runs += 1;
+        self.incomplete_runs += usize::from(copy.lacks_keys);
         self.work.add(self.last_work);
         if self.keys.len() > MANY_MAX {
             return Err(Reply::error(Code::TooBig, format!("the script uses more than {MANY_MAX} keys")));
@@ -220,6 +228,7 @@ impl Evaluation {
 
     /// Makes the next run read the keys that a run on uncertain values has used.
     pub(super) fn guess_keys(&mut self, copy: &KeyCopy) {
+        self.fields.learn(&copy.lacked_fields);
         if self.may_guess {
             let used: BTreeSet<Bytes> =
                 copy.used.iter().chain(copy.guessed.iter().flatten()).cloned().collect();
@@ -236,7 +245,7 @@ impl Evaluation {
                 .collect();
         }
         // Their keys could exceed the limit of a read now.
-        if copy.guessed.is_some() {
+        if copy.lacks_keys || (copy.guessed.is_some() && !self.guessed_keys.is_empty()) {
             self.successors.clear();
         }
     }

@@ -14,10 +14,11 @@ use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::long_keys::WATCHED_BYTES_MAX;
 use quorate_protocol::op::{
-    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set,
+    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashQuery, HashWrite, Moment, Only, Op, Set,
 };
 use quorate_protocol::reply::{Code, Reply};
 
+use super::hash_parts::{HashPart, Wanted, WantedFields};
 use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use super::spare_keys::SpareKeys;
 use crate::access::{Caller, CommandName};
@@ -33,6 +34,8 @@ pub(super) struct KeyCopy {
     keys: SpareKeys,
     /// The version of each key when it was read; 0 if the key did not exist.
     versions: BTreeMap<Bytes, u64>,
+    /// The hashes of which the copy has only some fields.
+    parts: BTreeMap<Bytes, HashPart>,
     /// The deadlines of the keys when they were read.
     read_deadlines: BTreeMap<Bytes, u64>,
     /// The reply to TIME: seconds since 1970, and microseconds.
@@ -46,9 +49,12 @@ pub(super) struct KeyCopy {
     pub(super) used: BTreeSet<Bytes>,
     /// Only for a client with CLIENT TRACKING.
     pub(super) reads: Option<Box<ScriptReads>>,
-    /// `None` while all used keys were read. After that, the results of the script are useless. It
-    /// continues as if such keys did not exist, to show which further keys it probably needs.
+    /// `None` while all used keys and fields were read. After that, the results of the script are
+    /// useless. It continues as if they did not exist, to show what else it probably needs.
     pub(super) guessed: Option<BTreeSet<Bytes>>,
+    /// True if the first thing that the script has lacked is a key, and not a field.
+    pub(super) lacks_keys: bool,
+    pub(super) lacked_fields: WantedFields,
     /// The commands that have changed something, in order.
     pub(super) commands: Vec<Op>,
     /// The messages of PUBLISH, each with the position of its reply in the reply to the
@@ -71,6 +77,7 @@ impl KeyCopy {
         let mut copy = Self {
             keys: SpareKeys::take(),
             versions: BTreeMap::new(),
+            parts: BTreeMap::new(),
             read_deadlines: BTreeMap::new(),
             time,
             command_time_ms: values.time_ms,
@@ -80,6 +87,8 @@ impl KeyCopy {
             used: BTreeSet::new(),
             reads: None,
             guessed: None,
+            lacks_keys: false,
+            lacked_fields: WantedFields::default(),
             commands: Vec::new(),
             messages: Vec::new(),
             depends_on_commit_time: false,
@@ -89,6 +98,7 @@ impl KeyCopy {
         for (key, read) in keys.filter_map(|key| values.by_key.get_key_value(key)) {
             copy.versions.insert(key.clone(), read.version);
             copy.read_deadlines.extend(read.read_deadline_ms.map(|ms| (key.clone(), ms)));
+            copy.parts.extend(read.part.clone().map(|part| (key.clone(), part)));
             if let Some(value) = &read.value {
                 // A key that was read exists for the whole script.
                 let deadline = read.deadline_ms.map(|ms| Moment::Unix(ms.max(copy.command_time_ms + 1)));
@@ -104,10 +114,12 @@ impl KeyCopy {
         let changed: BTreeSet<Bytes> = self.commands.iter().flat_map(|op| op.writes().into_owned()).collect();
         for key in changed {
             let Some(stored) = values.by_key.get_mut(&key) else { continue };
+            let part = self.parts.get(&key).cloned();
             let reads = [Op::Stored(key.clone()), Op::ExpireTime(ExpireTime { key, millis: true })];
             let [value, deadline] = reads.map(|op| self.keys.read(&op, self.command_time_ms));
             let Some(new) = KeyValue::new(&value, &deadline) else { continue };
-            *stored = KeyValue { version: stored.version, read_deadline_ms: stored.read_deadline_ms, ..new };
+            *stored =
+                KeyValue { version: stored.version, read_deadline_ms: stored.read_deadline_ms, part, ..new };
         }
     }
 
@@ -171,9 +183,13 @@ impl KeyCopy {
         match &mut self.guessed {
             Some(guessed) => guessed.extend(keys.take(MANY_MAX.saturating_sub(guessed.len()))),
             None => {
-                self.guessed = keys.clone().any(|key| !self.versions.contains_key(&key)).then(BTreeSet::new);
+                self.lacks_keys = keys.clone().any(|key| !self.versions.contains_key(&key));
+                self.guessed = self.lacks_keys.then(BTreeSet::new);
                 self.used.extend(keys);
             }
+        }
+        if !self.parts.is_empty() {
+            self.check_parts(&op);
         }
         if op.is_read() {
             return self.read(op);
@@ -200,6 +216,18 @@ impl KeyCopy {
         reply
     }
 
+    /// Notes what a command needs beyond the fields that were read.
+    fn check_parts(&mut self, op: &Op) {
+        for key in op.keys() {
+            let Some(Err(wanted)) = self.parts.get_mut(key).map(|part| part.admit(op)) else { continue };
+            // A whole hash is too expensive for a guess.
+            if self.guessed.is_none() || matches!(wanted, Wanted::Fields(_)) {
+                self.lacked_fields.add(key, &wanted);
+            }
+            self.guessed.get_or_insert_default();
+        }
+    }
+
     /// The deletion of a missing key revokes the ticket of its fill. But a client that tracks the
     /// key has seen that there is nothing to delete, and waits for a value.
     fn revokes_tickets(&self, op: &Op) -> bool {
@@ -212,12 +240,13 @@ impl KeyCopy {
     }
 
     fn read(&mut self, op: Op) -> Reply {
-        let context = self.context();
-        let Some(reads) = self.reads.as_mut().filter(|_| self.guessed.is_none()) else {
+        if self.reads.is_none() || self.guessed.is_some() {
             return self.apply(op);
-        };
-        let reply = self.keys.apply(&context, op.clone());
-        reads.add_read(op, &reply);
+        }
+        let reply = self.apply(op.clone());
+        if let Some(reads) = &mut self.reads {
+            reads.add_read(op, &reply);
+        }
         reply
     }
 
@@ -256,7 +285,22 @@ impl KeyCopy {
 
     fn apply(&mut self, op: Op) -> Reply {
         let context = self.context();
-        self.keys.apply(&context, op)
+        if self.parts.is_empty() {
+            return self.keys.apply(&context, op);
+        }
+        let reply = self.keys.apply(&context, op.clone());
+        for key in op.writes().iter() {
+            // The script knows all of a hash that it has removed.
+            if self.keys.version_and_deadline(key, self.command_time_ms).0 == 0 {
+                self.parts.remove(key);
+            }
+        }
+        match (&op, reply) {
+            (Op::HashRead(read), Reply::Int(count)) if read.query == HashQuery::Count => Reply::int(
+                count.unsigned_abs() + self.parts.get(&read.key).map_or(0, |part| part.further_fields),
+            ),
+            (_, reply) => reply,
+        }
     }
 
     /// Each change gets a position of its own, and so gives its keys a new version in the copy.

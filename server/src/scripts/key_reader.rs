@@ -9,6 +9,7 @@ use quorate_protocol::limits::{MANY_MAX, VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
 
+use super::hash_parts::WantedFields;
 use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use crate::memory::has_room_for;
 
@@ -26,14 +27,15 @@ pub(super) enum Progress {
 pub(super) struct KeyReader {
     /// The keys of the present read.
     requested: Vec<Bytes>,
+    fields: WantedFields,
     kept: Vec<(Bytes, KeyValue)>,
     restarts: usize,
 }
 
 impl KeyReader {
-    /// The caller sends the first read, of all `keys`.
-    pub(super) fn new(keys: Vec<Bytes>) -> Self {
-        Self { requested: keys, kept: Vec::new(), restarts: 0 }
+    /// The caller sends the first read: `request`, or one of all `keys` if `fields` is empty.
+    pub(super) fn new(keys: Vec<Bytes>, fields: WantedFields) -> Self {
+        Self { requested: keys, fields, kept: Vec::new(), restarts: 0 }
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -51,6 +53,11 @@ impl KeyReader {
             return Err(error.clone());
         }
         let mut values = KeyValues::new(&self.requested, &replies, wall_ms);
+        for (key, read) in &mut values.by_key {
+            if let Some(part) = &mut read.part {
+                part.read_names = self.fields.names(key);
+            }
+        }
         if !self.kept.is_empty() {
             check_size(self.held_bytes() + values.by_key.values().map(KeyValue::bytes).sum::<usize>())?;
         }
@@ -62,7 +69,7 @@ impl KeyReader {
             self.requested.retain(|other| *other != key);
             self.kept.push((key, read));
         }
-        Ok(self.next_read())
+        Ok(Progress::Next(self.request()))
     }
 
     fn restart(&mut self) -> Result<Progress, Reply> {
@@ -74,15 +81,16 @@ impl KeyReader {
             ));
         }
         self.requested.extend(self.kept.drain(..).map(|(key, _)| key));
-        Ok(self.next_read())
+        Ok(Progress::Next(self.request()))
     }
 
-    fn next_read(&self) -> Progress {
+    pub(super) fn request(&self) -> Op {
         let mut op = Op::read_for_scripts(&self.requested);
         if let Op::Multi(multi) = &mut op {
             multi.watched = self.kept.iter().map(|(key, read)| (key.clone(), read.version)).collect();
+            self.fields.extend_read(&mut multi.commands.0);
         }
-        Progress::Next(op)
+        op
     }
 }
 

@@ -1,9 +1,13 @@
 //! The keys of a batch of scripts: as they were read, and then as each script has left them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_protocol::limits::VALUE_MAX;
 use quorate_protocol::reply::{Code, Reply};
+
+use super::hash_parts::HashPart;
 
 /// The maximum total size of the values of a script's keys.
 pub(super) const VALUES_BYTES_MAX: usize = 64 << 20;
@@ -20,6 +24,8 @@ pub(super) struct KeyValue {
     /// `None` if the key does not exist.
     pub(super) value: Option<Bytes>,
     pub(super) is_hash: bool,
+    /// `None` if `value` is complete.
+    pub(super) part: Option<HashPart>,
     /// In milliseconds since 1970.
     pub(super) deadline_ms: Option<u64>,
     /// The deadline when the key was read.
@@ -30,10 +36,18 @@ impl KeyValue {
     /// Takes the replies to `Op::Stored` and PEXPIRETIME. Returns `None` for an error.
     pub(super) fn new(stored: &Reply, deadline: &Reply) -> Option<Self> {
         let Reply::Array(fields) = stored else { return None };
-        let [value, version, is_hash] = &fields[..] else { return None };
+        let [value, version, is_hash, sizes @ ..] = &fields[..] else { return None };
+        let part = match sizes {
+            [further_fields, bytes] => Some(HashPart {
+                read_names: Arc::default(),
+                further_fields: number(further_fields)?,
+                room_bytes: VALUE_MAX.saturating_sub(number(bytes)?.try_into().ok()?),
+            }),
+            _ => None,
+        };
         let value = if let Reply::Bulk(value) = value { Some(value.clone()) } else { None };
         let (version, is_hash, deadline_ms) = (number(version)?, number(is_hash)? == 1, number(deadline));
-        Some(Self { version, value, is_hash, deadline_ms, read_deadline_ms: deadline_ms })
+        Some(Self { version, value, is_hash, part, deadline_ms, read_deadline_ms: deadline_ms })
     }
 
     pub(super) fn bytes(&self) -> usize {

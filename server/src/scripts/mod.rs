@@ -24,10 +24,12 @@
 //!
 //! Subtlety: a script may use keys that are not in its list of keys. It then begins again with a
 //! copy that contains them too. It gets the same time and the same random numbers again, because
-//! the names of these keys may depend on them.
+//! the names of these keys may depend on them. The same holds for the fields of a large hash
+//! (`hash_parts.rs`).
 
 mod cross_shard;
 mod evaluation;
+mod hash_parts;
 mod interpreter;
 mod json;
 mod key_copy;

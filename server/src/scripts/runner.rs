@@ -17,6 +17,7 @@ use quorate_protocol::op::{Op, Reserve};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::evaluation::{Evaluation, ScriptTime};
+use super::hash_parts::WantedFields;
 use super::key_reader::{KeyReader, Progress};
 use super::key_values::{KeyValues, too_large};
 use super::queue::ScriptQueue;
@@ -181,8 +182,13 @@ impl Runner {
         if keys.is_empty() {
             return self.run(scripts, KeyValues::new(&keys, &[], now.wall));
         }
-        let op = self.reserve(&scripts, &keys, now).unwrap_or_else(|| Op::read_for_scripts(&keys));
-        self.request(op, Purpose::Read(scripts, KeyReader::new(keys)))
+        if let Some(op) = self.reserve(&scripts, &keys, now) {
+            // It reads no field of a large hash. The read after the next run does.
+            return self.request(op, Purpose::Read(scripts, KeyReader::new(keys, WantedFields::default())));
+        }
+        let all = scripts.iter().flat_map(Evaluation::with_successors);
+        let reader = KeyReader::new(keys, WantedFields::of_batch(all.map(Evaluation::fields_and_args)));
+        self.request(reader.request(), Purpose::Read(scripts, reader))
     }
 
     /// Returns the command that reads and reserves the keys, if the batch should do so now.

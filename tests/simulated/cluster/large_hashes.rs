@@ -111,3 +111,97 @@ fn a_hash_that_exceeds_a_reply_is_read_in_parts() {
     let removal = format!("COPY h c; HDEL c {}; RENAME c d; HKEYS d", first[0]);
     assert_eq!(cluster.ask_last(client, &removal).split(' ').count(), FIELDS_PER_REPLY_MAX);
 }
+
+/// Runs the commands of its first argument, and returns their replies.
+const RUN_ALL: &str = "local replies = {} \
+    for line in string.gmatch(ARGV[1], '[^;]+') do \
+        local words = {} \
+        for word in string.gmatch(line, '%S+') do words[#words + 1] = word end \
+        replies[#replies + 1] = redis.pcall(unpack(words)) \
+    end return replies";
+
+fn random_command(rng: &mut Rng, names: &[String]) -> String {
+    let mut name = || names[usize::try_from(rng.below(12)).expect("it is small")].clone();
+    let (first, second) = (name(), name());
+    match rng.below(100) {
+        0..15 => format!("HSET h {first} 7 {second} {}", "v".repeat(rng.pick(&[1, 300]))),
+        15..30 => format!("HDEL h {first} {second}"),
+        30..40 => format!("HINCRBY h {first} 3"),
+        40..45 => format!("HSETNX h {first} 1"),
+        45..50 => format!("HGETDEL h FIELDS 1 {first}"),
+        50..65 => format!("HMGET h {first} missing {second}"),
+        65..70 => format!("HEXISTS h {first}"),
+        70..85 => "HLEN h".into(),
+        85..88 => format!("{}; HLEN h; HSET h {first} 1; HKEYS h", rng.pick(&["DEL h", "PEXPIREAT h 1"])),
+        _ => rng
+            .pick(&["EXISTS h", "TYPE h", "PERSIST h", "GET h", "HKEYS h", "COPY h c REPLACE; HLEN c"])
+            .into(),
+    }
+}
+
+#[test]
+fn pipelined_scripts_on_a_large_hash_do_what_their_commands_do() {
+    for seed in seeds(3) {
+        let mut rng = Rng::new(seed, 0);
+        let mut cluster = ThreadCluster::start(Setup { seed, ..Setup::new(3, 1) });
+        let [scripted, plain] = [1, 2].map(|node| cluster.connect(node));
+        cluster.ask(plain, "SELECT 1");
+        let names = fill(&mut cluster, scripted, &mut rng, 6000);
+        cluster.ask(scripted, "COPY h full; COPY h full DB 1; COPY h h DB 1");
+        for _ in 0..25 {
+            let scripts = Vec::from_iter((0..=rng.below(3)).map(|_| {
+                Vec::from_iter((0..=rng.below(4)).map(|_| random_command(&mut rng, &names))).join("; ")
+            }));
+            for commands in &scripts {
+                cluster.send_words(scripted, ["EVAL", RUN_ALL, "1", "h", commands, &names[0], &names[1]]);
+            }
+            for commands in &scripts {
+                let (reply, expected) =
+                    (cluster.read(scripted).text(), cluster.ask(plain, commands).join(" "));
+                assert!(
+                    reply == expected,
+                    "seed {seed}: {commands}: {reply:.300} instead of {expected:.300}"
+                );
+            }
+            let state = format!("HLEN h; HMGET h {}", names[..12].join(" "));
+            assert_eq!(cluster.ask(scripted, &state), cluster.ask(plain, &state), "seed {seed}");
+            if cluster.ask_last(plain, "HLEN h").len() < 4 {
+                for client in [scripted, plain] {
+                    cluster.ask(client, "COPY full h REPLACE");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn scripts_of_several_nodes_lose_no_change_of_a_large_hash() {
+    // The name of the last field depends on the counter.
+    let script = "local n = (redis.call('hget', KEYS[1], 'n') or 0) + 1 \
+                  return redis.call('hset', KEYS[1], 'n', n, ARGV[1] .. n, 1) and n";
+    let mut cluster = ThreadCluster::start(Setup::new(3, 1));
+    let clients = [1, 2, 3, 1, 2, 3].map(|node| cluster.connect(node));
+    fill(&mut cluster, clients[0], &mut Rng::new(1, 0), 6000);
+    for client in clients.repeat(10) {
+        cluster.send_words(client, ["EVAL", script, "1", "h", "item"]);
+    }
+    let numbers =
+        BTreeSet::from_iter(clients.repeat(10).into_iter().map(|client| cluster.read(client).text()));
+    assert_eq!(numbers, (1..=60).map(|number| number.to_string()).collect());
+    assert_eq!(cluster.ask(clients[0], "HLEN h; HGET h n"), ["6061", "60"]);
+}
+
+#[test]
+fn a_script_loads_only_its_fields_and_meets_the_limit_of_the_hash() {
+    let mut cluster = ThreadCluster::start(Setup::new(1, 1));
+    let client = cluster.connect(1);
+    cluster.ask(client, &format!("HSET h0 short 1 long {}", "v".repeat((8 << 20) - 1000)));
+    // Whole, these hashes would exceed the limit for the keys of a script.
+    let copies = (1..10).map(|n| format!("COPY h0 h{n}; ")).collect::<String>();
+    let increments = (0..10).map(|n| format!("HINCRBY h{n} short {n}")).collect::<Vec<_>>().join("; ");
+    assert_eq!(cluster.ask_last(client, &format!("{copies}DBSIZE")), "10");
+    assert_eq!(cluster.call(client, ["EVAL", RUN_ALL, "0", &increments]).text(), "1 2 3 4 5 6 7 8 9 10");
+    let writes = format!("HSET h0 a {0}; HSET h0 b {0}; HLEN h0", "v".repeat(600));
+    let reply = cluster.call(client, ["EVAL", RUN_ALL, "1", "h0", &writes]).text();
+    assert!(reply.starts_with("1 -TOOBIG") && reply.ends_with(" 3"), "{reply}");
+}

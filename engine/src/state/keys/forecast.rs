@@ -251,6 +251,10 @@ impl<'a> Forecast<'a> {
     fn read(&mut self, op: &Op) {
         match op {
             Op::Get(name) | Op::GetV(name) | Op::Stored(name) => self.reply_bytes += self.share(name),
+            Op::StoredFields(op) => {
+                self.reply_bytes += self.share(&op.key);
+                self.work += crate::hash::tree_search_work(op.fields.as_deref().map_or(0, <[Bytes]>::len), 0);
+            }
             Op::HashRead(op) => self.read_hash(&op.key, &op.query),
             Op::HashGetV(name) => self.read_hash(name, &HashQuery::All),
             Op::MGet(names) => {

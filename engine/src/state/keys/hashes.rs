@@ -1,7 +1,7 @@
 //! Executes the commands on hashes, and keeps the commands on strings away from them.
 
 use bytes::Bytes;
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::{FencedSet, HashQuery, HashWrite, JobSet, Moment, Op};
 use quorate_protocol::reply::Reply;
 
@@ -9,6 +9,9 @@ use super::{Keys, Row, Value};
 use crate::deliberate_bugs::Bug;
 use crate::hash::{self, Hash, wrong_type};
 use crate::state::outcome::Ctx;
+
+/// A script gets a hash up to this size whole. That is faster than a second read for its fields.
+const WHOLE_HASH_BYTES_MAX: usize = 64 << 10;
 
 /// The key that must not be a hash for this command.
 #[inline]
@@ -55,6 +58,22 @@ impl Keys {
 
     pub(super) fn read_hash(&self, key: &[u8], query: &HashQuery, time: u64) -> Reply {
         self.stored_hash(key, time).map_or_else(wrong_type, |stored| hash::answer_stored(&stored, query))
+    }
+
+    /// The reply to `Op::Stored` or `Op::StoredFields`, if it has only a part of a hash.
+    #[inline]
+    pub(super) fn stored_part(&self, op: &Op, row: Option<&Row>) -> Option<Reply> {
+        let row = row.filter(|row| row.value_len() > WHOLE_HASH_BYTES_MAX)?;
+        let names = match op {
+            Op::Stored(_) if self.level.has(LevelChange::HashFieldsSelected) => &[],
+            Op::StoredFields(op) => op.fields.as_deref()?,
+            _ => return None,
+        };
+        let Hash::Tree(tree) = row.to_hash()? else { return None };
+        let part = hash::part_of(&tree, names)?;
+        let numbers =
+            [row.version(), 1, (tree.count() - hash::count(&part)) as u64, tree.flat_bytes() as u64];
+        Some(Reply::Array([Reply::Bulk(part)].into_iter().chain(numbers.map(Reply::int)).collect()))
     }
 
     /// The work of `read_hash`.

@@ -8,7 +8,8 @@ use core::ops::Range;
 use quorate_protocol::database::Database;
 use quorate_protocol::limits::VALUES_MAX;
 use quorate_protocol::op::{
-    BitCount, ExpireTime, FillV, GetBit, GetRange, HashQuery, Home, Moment, Multi, Op, Scan, Ttl, WaitingRead,
+    BitCount, ExpireTime, FillV, GetBit, GetRange, HashQuery, Home, Moment, Multi, Op, Scan, StoredFields,
+    Ttl, WaitingRead,
 };
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_write, leader_read, other_read, other_write};
@@ -41,11 +42,15 @@ impl Keys {
         match op {
             Op::Get(key) => self.value(key, time),
             Op::Stored(key)
+            | Op::StoredFields(StoredFields { key, .. })
             | Op::GetV(key)
             | Op::FillV(FillV { key, .. })
             | Op::FillWithTicket(FillV { key, .. })
             | Op::GetVAfter(WaitingRead { name: key, .. }) => {
                 let row = self.live_row(key, time);
+                if let Some(part) = self.stored_part(op, row) {
+                    return part;
+                }
                 let numbers = [row.map_or(0, Row::version), row.is_some_and(Row::is_hash).into()];
                 Reply::Array([value_reply(row)].into_iter().chain(numbers.map(Reply::int)).collect())
             }
@@ -136,6 +141,12 @@ impl Keys {
     pub fn reply_bytes(&self, op: &Op, time: u64) -> usize {
         if let Op::HashRead(_) = op {
             return self.read(op, time).weight();
+        }
+        if let Op::Stored(key) | Op::StoredFields(StoredFields { key, .. }) = op {
+            let row = self.live_row(key, time);
+            return self
+                .stored_part(op, row)
+                .map_or_else(|| row.map_or(0, Row::value_len), |part| part.weight());
         }
         if let Op::HashGetV(key) = op {
             let stored = self.stored_hash(key, time).unwrap_or(Hash::MISSING);
