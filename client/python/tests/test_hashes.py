@@ -36,7 +36,9 @@ class HashTest(NodeTest):
         self.assertRaisesRegex(TypeError, "must be a dict", q.set_fields, key, "field")
         q.set_fields(key, {str(number): "" for number in range(16_384)})
         q.set_fields(key, {"long": bytes(7 << 20)})
-        self.assertRaises(quorate.TooLargeError, q.set_fields, key, {"0": "changed", "further": bytes(1 << 20)})
+        self.assertRaises(
+            quorate.TooLargeError, q.set_fields, key, {"0": "changed", "further": bytes(1 << 20)}
+        )
         self.assertEqual(q.get_field(key, "0"), b"")
         self.assertRaisesRegex(quorate.RefusedError, "WRONGTYPE", q.get, key)
         next(states := q.follow_hash(key))

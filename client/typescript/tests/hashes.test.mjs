@@ -44,7 +44,9 @@ nodeTest("wrong types and too large hashes are refused", async ({ q, name }) => 
   }
   await q.setFields(name, Object.entries(Array(16_384).fill("")));
   await q.setFields(name, { long: "x".repeat(7 << 20) });
-  await assert.rejects(q.setFields(name, { 0: "changed", further: "x".repeat(1 << 20) }), { name: "TooLargeError" });
+  await assert.rejects(q.setFields(name, { 0: "changed", further: "x".repeat(1 << 20) }), {
+    name: "TooLargeError",
+  });
   assert.equal(await q.getField(name, "0"), "");
   await assert.rejects(q.get(name), { code: "WRONGTYPE" });
   const states = q.followHash(name);

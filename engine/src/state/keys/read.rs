@@ -31,6 +31,13 @@ const LISTPACK_BYTES_MAX: usize = LISTPACK_FIELDS_MAX * 2 * (LISTPACK_VALUE_MAX 
 /// What each key of an MGET counts toward the limit for the replies of a transaction.
 pub(super) const MGET_ELEMENT_BYTES: usize = 32;
 
+/// The value, its version, and 1 if it is a hash.
+#[inline]
+fn versioned_reply(row: Option<&Row>) -> Reply {
+    let numbers = [row.map_or(0, Row::version), row.is_some_and(Row::is_hash).into()];
+    Reply::Array([value_reply(row)].into_iter().chain(numbers.map(Reply::int)).collect())
+}
+
 impl Keys {
     /// Answers a command that reads keys.
     #[must_use]
@@ -48,11 +55,7 @@ impl Keys {
             | Op::FillWithTicket(FillV { key, .. })
             | Op::GetVAfter(WaitingRead { name: key, .. }) => {
                 let row = self.live_row(key, time);
-                if let Some(part) = self.stored_part(op, row) {
-                    return part;
-                }
-                let numbers = [row.map_or(0, Row::version), row.is_some_and(Row::is_hash).into()];
-                Reply::Array([value_reply(row)].into_iter().chain(numbers.map(Reply::int)).collect())
+                self.stored_part(op, row).unwrap_or_else(|| versioned_reply(row))
             }
             Op::MGet(keys) => self.values(keys, time, || Reply::Nil),
             Op::Gets(keys) => self.values(keys, time, wrong_type),
