@@ -80,6 +80,10 @@ impl From<Error> for CliError {
             Error::InDoubt(_) => Self { code: "INDOUBT", ..Self::new(IN_DOUBT, error.to_string()) },
             // The cause then says what to do.
             Error::Unreachable(why) if why.contains("certificate") => Self::new(UNAVAILABLE, why),
+            Error::Unreachable(why) if is_at_client_limit(&why) => Self::new(
+                UNAVAILABLE,
+                format!("{why}; the node's status page and its log name the hosts with the most connections"),
+            ),
             Error::Unreachable(why) => Self::new(
                 UNAVAILABLE,
                 format!(
@@ -104,4 +108,8 @@ impl core::fmt::Display for CliError {
         let gap = if self.code.is_empty() { "" } else { " " };
         write!(f, "{}{gap}{}", self.code, self.text)
     }
+}
+
+pub(crate) fn is_at_client_limit(why_unreachable: &str) -> bool {
+    why_unreachable.contains("refuses the connection: BUSY")
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::connection::{Cluster, View};
 use crate::contacts::WRONG_ADDRESS_CURE;
-use crate::error::CliError;
+use crate::error::{CliError, is_at_client_limit};
 use crate::fields::field;
 use crate::hints::Hints;
 use crate::node_notes;
@@ -113,10 +113,6 @@ fn print_node_notes(screen: &Screen, survey: &Survey) {
 
 fn is_fine(health: String) -> bool {
     health.starts_with("ok") || health == "removed"
-}
-
-fn is_at_client_limit(why_unreachable: &str) -> bool {
-    why_unreachable.contains("refuses the connection: BUSY")
 }
 
 fn shards(known: &[ShardInfo], survey: &Survey) -> BTreeMap<u64, Shard> {

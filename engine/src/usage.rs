@@ -254,6 +254,8 @@ pub struct Measurements {
 pub(crate) struct NodeUsage {
     pub usage: Usage,
     measured: Measurements,
+    /// The sum of the estimates of memory, before they were reduced to the measurement.
+    estimated_bytes: u64,
 }
 
 impl NodeUsage {
@@ -263,6 +265,7 @@ impl NodeUsage {
         let Measurements { memory: process, files, .. } = measured;
         memory[Kind::Clients] += measured.client_bytes;
         memory[Kind::Cache] += measured.cache_bytes;
+        let estimated_bytes = memory.total();
         memory.reduce_to(process.allocated_bytes);
         memory[Kind::Other] += process.allocated_bytes.saturating_sub(memory.total());
         memory[Kind::Unused] = process.resident_bytes.saturating_sub(process.allocated_bytes);
@@ -274,7 +277,15 @@ impl NodeUsage {
         disk[Kind::Log] = files.log_bytes;
         disk[Kind::Reserve] = files.reserve_bytes;
         disk[Kind::Other] += files.other_bytes;
-        Self { usage: Usage { memory, disk }, measured }
+        Self { usage: Usage { memory, disk }, measured, estimated_bytes }
+    }
+
+    /// Reduces the estimates for a topic like those for the node, which they must not exceed.
+    pub(crate) fn reduce_memory(&self, topic: &mut Parts) {
+        let allocated_bytes = self.measured.memory.allocated_bytes;
+        if allocated_bytes < self.estimated_bytes {
+            topic.reduce_to(share(topic.total(), allocated_bytes, self.estimated_bytes));
+        }
     }
 
     pub(crate) fn memory_limit_bytes(&self) -> Option<u64> {

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::children;
 use super::get::{get, no_job};
-use super::scope::Action;
+use super::scope::{Action, check_level};
 use crate::error::{CliError, REFUSED, USAGE};
 use crate::fields::{bytes_in, field, items};
 use crate::job_arguments::JobSelection;
@@ -80,6 +80,7 @@ async fn change(
     let reader = TimedReader::new(client, DETAILS_TIME_MAX);
     let (scope, _) = JobScope::of_job(&reader, topic, action.change(), id, group).await;
     reader.finish()?;
+    check_level(client, &scope).await?;
     if scope.without_parent > 0 {
         children::warn_of_gone_parent(screen, &format!("job {id}"));
     }

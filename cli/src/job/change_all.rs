@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::children;
 use super::list::has_dead_letters_elsewhere;
-use super::scope::{Action, jobs};
+use super::scope::{Action, check_level, jobs};
 use super::search::Search;
 use crate::cells;
 use crate::confirmation::confirm;
@@ -39,6 +39,7 @@ pub(super) async fn run(
         return Err(CliError::new(USAGE, "--reason is empty, and would match every healthy job; omit it"));
     }
     let scope = find(client, action, args).await?;
+    check_level(client, &scope).await?;
     if !screen.is_json() {
         warn(client, screen, action, args, &scope).await;
     }

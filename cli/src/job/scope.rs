@@ -1,11 +1,13 @@
 //! The commands of a retry or a removal, and the words for the jobs that they reach.
 
 use bytes::Bytes;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Code, Error};
 use quorate_inspection::{ChildCounts, JobChange, JobScope, Target};
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::reply::Failure;
 
 use crate::cells;
-use crate::fields::number;
+use crate::fields::{number, number_in};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Action {
@@ -109,6 +111,22 @@ impl Action {
             (None, false) => "children are not removed without --children or --dead-children".to_owned(),
         })
     }
+}
+
+/// Fails if the cluster is too old for a retry in one group. It would take GROUP for an id.
+pub(super) async fn check_level(client: &Client, scope: &JobScope) -> Result<(), Error> {
+    let needed = LevelChange::GroupsRetriedSingly.level();
+    if scope.targets.iter().any(|target| target.group.is_some())
+        && let Ok(status) = client.call(["STATUS"]).await
+        && number_in(&status, "level").is_some_and(|level| level < needed.0.into())
+    {
+        let text = format!(
+            "nothing was changed: to retry a delayed job only in some groups, the cluster needs feature level \
+             {needed}; upgrade it, or retry the job in all groups by its id"
+        );
+        return Err(Error::Refused(Failure { code: Code::Err, text }));
+    }
+    Ok(())
 }
 
 pub(super) fn jobs(count: u64) -> String {

@@ -80,6 +80,8 @@ impl CapacityCause {
 pub(super) struct CapacityWarnings {
     /// `ShardCounters::job_keys_dropped` of all replicas.
     job_keys_dropped: Rise,
+    /// `ShardCounters::refused_for_room` of all replicas.
+    refusals: Rise,
     long_waits: [Rise; LONG_WAITS.len()],
     present: Vec<(CapacityCause, String)>,
     last_seen_us: BTreeMap<CapacityCause, u64>,
@@ -88,6 +90,11 @@ pub(super) struct CapacityWarnings {
 impl CapacityWarnings {
     pub(super) fn has(&self, cause: CapacityCause) -> bool {
         self.present.iter().any(|(present, _)| *present == cause)
+    }
+
+    /// Returns true if a replica has refused a write with -OOM in the last minute.
+    pub(super) fn has_refused(&self, now: u64) -> bool {
+        now < self.refusals.shown_until_us
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
@@ -111,6 +118,7 @@ impl CapacityWarnings {
         fx: &mut Effects,
     ) {
         self.present.clear();
+        self.refusals.update(now, shards.values().map(|shard| shard.counters().refused_for_room).sum());
         let histories = shards.values().filter_map(Shard::history_warning);
         self.present.extend(histories.min().map(|(_, text)| (CapacityCause::History, text)));
         let dropped = shards.values().map(|shard| shard.counters().job_keys_dropped).sum();

@@ -164,7 +164,7 @@ pub(super) fn status(
         ("disk_spare_bytes", node.disk_spare_bytes.map_or(Reply::Nil, Reply::int)),
     ]);
     if let Reply::Map(fields) = &mut reply {
-        fields.extend(node.lists_topics.then(|| (Reply::text("topics"), largest_topics(shards))));
+        fields.extend(node.lists_topics.then(|| (Reply::text("topics"), largest_topics(shards, node.usage))));
         fields.extend(node.clients.map(|all| (Reply::text("closed_clients"), closed_clients(all))));
         fields.extend(node.clients.map(|all| (Reply::text("busiest_hosts"), busiest_hosts(all))));
     }
@@ -205,9 +205,10 @@ fn parts(parts: &Parts, kinds: &[Kind]) -> Reply {
 }
 
 /// The largest topics by memory, then the further ones by disk space.
-fn largest_topics(shards: &LocalShards) -> Reply {
+fn largest_topics(shards: &LocalShards, node: &NodeUsage) -> Reply {
     let mut topics: Vec<TopicUsage> =
         shards.values().flat_map(|shard| shard.largest_topics(LARGEST_TOPICS)).collect();
+    topics.iter_mut().for_each(|topic| node.reduce_memory(&mut topic.usage.memory));
     topics.sort_by_cached_key(|topic| Reverse(topic.usage.disk.total()));
     let disk_min_bytes =
         topics.iter().take(LARGEST_TOPICS).next_back().map_or(0, |last| last.usage.disk.total());

@@ -17,6 +17,8 @@ use crate::effect::{Effect, Effects, Level};
 use crate::sentinel::Surroundings;
 use crate::timing::{ELECTION_TIMEOUT, Timing};
 
+const REFUSED_LATELY: &str = "; it has refused writes with -OOM in the last minute";
+
 impl Engine {
     pub(super) fn tick(&mut self, now: u64, fx: &mut Effects) {
         self.ticks += 1;
@@ -132,7 +134,8 @@ impl Engine {
         let has_slow_disk = self.health.disk_speed.is_slow();
         let slow_disk =
             has_slow_disk.then(|| (WarningCause::SlowDisk, Impairment::SlowDisk.predicate().into()));
-        let describe_memory = || self.usage.describe_memory(self.resources.free_memory_bytes());
+        let refused = if self.capacity_warnings.has_refused(now) { REFUSED_LATELY } else { "" };
+        let describe_memory = || self.usage.describe_memory(self.resources.free_memory_bytes()) + refused;
         let low_memory = self.lacks_memory().then(|| (WarningCause::LowMemory, describe_memory()));
         let warnings = self.capacity_warnings.shared().chain(refusals).chain(slow_disk).chain(low_memory);
         self.node_warnings.update(now, self.meta.node, warnings.collect());

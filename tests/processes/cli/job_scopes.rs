@@ -107,3 +107,17 @@ fn waits_and_children_are_named_and_removed_jobs_are_shown_as_removed() {
     quorate(&cluster, &format!("job remove p {letter}"));
     assert!(quorate(&cluster, &format!("job show p {letter}")).err.contains("it was removed later"));
 }
+
+#[test]
+fn a_cluster_at_the_previous_level_refuses_a_retry_in_one_group_before_any_change() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--max-feature-level", "8"];
+    cluster.spawn_all();
+    let id = fail_in(&cluster, "t", &[("audit", DELAYED), ("billing", DELAYED)]);
+    for selection in ["--all --yes --state delayed".to_owned(), format!("{id} --group billing")] {
+        let refused = quorate(&cluster, &format!("job retry t {selection}"));
+        assert!(refused.code == Some(1) && refused.err.contains("nothing was changed"), "{refused:?}");
+    }
+    assert_eq!(quorate(&cluster, &format!("job retry t {id}")).code, Some(0));
+    assert!(states(&cluster, "t", &id).starts_with("audit=ready billing=ready"));
+}

@@ -85,6 +85,11 @@ fn a_node_that_a_producer_has_filled_names_the_topic() {
         "{problem}"
     );
     assert_eq!(problem["topics"], json!(["runaway"]));
+    poll("the recent refusal, and sizes that fit", || {
+        let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"].to_string();
+        let mib_after = |words| list.split_once(words)?.1.split(' ').next()?.parse::<u64>().ok();
+        (list.contains("has refused writes") && mib_after(" takes ")? <= mib_after(" uses ")?).then_some(())
+    });
     assert!(problem["advice"].to_string().contains("slow the producers"), "{problem}");
 }
 

@@ -107,7 +107,7 @@ function jobTable(data, place, jobs) {
       "div",
       "summary",
       ...jobWarnings(job),
-      preview(job.name ?? ""),
+      job.name ? element("bdi", "preview spaced", job.name) : "",
       element("b", "", preview(job.groups.find((group) => group.reason)?.reason?.split("\n")[0])),
       preview(job.body?.is_binary ? "" : job.body?.text),
       muted(remarks.filter(Boolean).join(" · ")),
