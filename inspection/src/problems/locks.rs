@@ -160,7 +160,9 @@ fn describe(facts: &Facts<'_>, name: &[u8], waiters: &Waiters<'_>, holder: Optio
     let earlier = holder.and_then(|holder| earlier_delivery(facts, waiters, holder));
     let user = earlier.or_else(|| holder.map(|holder| facts.workers.lock_user(holder))).unwrap_or_default();
     let held_ms = holder.and_then(|holder| number_in(holder, "held")).filter(|held_ms| *held_ms >= LATE_MS);
-    let advice = if let Some(holder) = holder.filter(|_| held_ms.is_some() || earlier.is_some()) {
+    let has_kept_it = holder.and_then(|holder| number_in(holder, "held")) >= Some(waiters.longest_ms);
+    let is_to_blame = held_ms.is_some() || earlier.is_some() || has_kept_it;
+    let advice = if let Some(holder) = holder.filter(|_| is_to_blame) {
         text = text.words(", which ").lock_user(user, bytes_in(holder, "owner"));
         text =
             text.words(held_ms.map_or_else(|| " holds.".into(), |ms| format!(" has held for {}.", over(ms))));

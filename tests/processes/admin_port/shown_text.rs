@@ -97,7 +97,8 @@ fn the_pages_of_a_search_list_each_job_once() {
     client.pipeline(retried.iter().map(|id| ["QRETRY", "t", id]));
     client.ask(["FETCH", "t", "COUNT", "1000", "LEASE", "600000"]);
     let leased = get(&cluster, "job-ids", &[("topic", "t"), ("state", "leased")]);
-    client.pipeline(leased["ids"].as_array().unwrap().iter().map(|id| ["ACK", "t", id.as_str().unwrap()]));
+    let targets = leased["targets"].as_array().unwrap().iter();
+    client.pipeline(targets.map(|target| ["ACK", "t", target["id"].as_str().unwrap()]));
 
     let (mut listed, mut cursor) = (Vec::new(), None::<String>);
     loop {

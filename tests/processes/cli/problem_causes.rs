@@ -167,7 +167,9 @@ fn failures_that_have_ended_leave_the_list_or_its_top() {
     run_jobs(&mut worker, "busy", 10, "ACK", "");
     run_jobs(&mut worker, "quiet", 1, "ACK", "");
     worker.ask("PUB unserved x");
-    let problems = list_with(&cluster, "no worker");
+    // Both need half a minute, and the age of a job is an estimate.
+    list_with(&cluster, "no worker");
+    let problems = list_with(&cluster, "Its last failure was");
     assert_eq!(kinds(&problems), ["no_worker", "failures"]);
     let text = words(&problems[1]);
     assert!(text.starts_with("Jobs of \"quiet\" have failed") && !text.contains("pause"), "{text}");

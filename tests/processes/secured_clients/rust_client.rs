@@ -108,7 +108,8 @@ async fn the_writes_of_a_user_take_effect_once_across_a_failover() {
     let leader = cluster.leader(1);
     let follower = leader % 3 + 1;
     let addresses = [follower, leader].map(|id| cluster.address(id).to_string());
-    let client = connector(&app).addresses(addresses).connect().await.expect("the login is accepted");
+    let connector = connector(&app).addresses(addresses).prefer_leader(false);
+    let client = connector.connect().await.expect("the login is accepted");
     let mut writers = JoinSet::new();
     for writer in 0..32 {
         writers.spawn(count_across_a_reconnect(client.clone(), format!("app:{writer}")));
