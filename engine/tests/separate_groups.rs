@@ -131,6 +131,12 @@ fn twins(choices: &mut Choices, has_mixed_ttls: bool, bug: Option<Bug>) -> [Sing
     shards
 }
 
+fn job_options(choices: &mut Choices, has_mixed_ttls: bool) -> (&'static str, &'static str) {
+    let order = choices.pick(&["", "", " KEY k", " KEY k TENANT a", " TENANT b", " PRIORITY 7", " DELAY 90"]);
+    let may_differ = has_mixed_ttls || !order.is_empty();
+    (order, if may_differ { choices.pick(&["", " TTL 100", " TTL 600"]) } else { " TTL 300" })
+}
+
 fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let mut choices = Choices::new(seed);
     let (own, other) = choices.pick(&[("default", "g"), ("g", "default")]);
@@ -141,7 +147,8 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     // keeps it. With mixed TTLs, only the deliveries and their answers must therefore be equal.
     let has_mixed_ttls = seed.is_multiple_of(4);
     let mut shards = twins(&mut choices, has_mixed_ttls, bug);
-    let mut jobs = vec![1];
+    // After an early retry, a TTL begins exactly when the delay ends, and not with the next entry.
+    let (mut jobs, mut delayed_with_ttl) = (vec![1], Vec::new());
     for step in 0..200 {
         let require = |what: &str, [idle, beside_busy]: [Reply; 2]| {
             let why = || format!("seed {seed}, step {step}: {what} for {own} is {idle:?} or {beside_busy:?}");
@@ -150,19 +157,11 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         let first = choices.pick(&jobs[jobs.len().saturating_sub(8)..]);
         match choices.below(40) {
             0..7 => {
-                let order = choices.pick(&[
-                    "",
-                    "",
-                    " KEY k",
-                    " KEY k TENANT a",
-                    " TENANT b",
-                    " PRIORITY 7",
-                    " DELAY 90",
-                ]);
-                let may_differ = has_mixed_ttls || !order.is_empty();
-                let ttl = if may_differ { choices.pick(&["", " TTL 100", " TTL 600"]) } else { " TTL 300" };
+                let (order, ttl) = job_options(&mut choices, has_mixed_ttls);
                 let ids = shards.each_mut().map(|shard| shard.send(0, &format!("PUB t job{order}{ttl}")));
                 jobs.push(number(&ids[0]));
+                delayed_with_ttl
+                    .extend(jobs.last().copied().filter(|_| order.contains("DELAY") && !ttl.is_empty()));
             }
             7..12 => {
                 let ms = choices.pick(&[20, 110, 250]);
@@ -188,6 +187,9 @@ fn check(seed: u64, bug: Option<Bug>) -> Result<(), String> {
             }
             _ => {
                 let line = busy.choose(&mut choices);
+                if line.starts_with("QRETRY t FIRST") && delayed_with_ttl.contains(&first) {
+                    continue;
+                }
                 shards[0].next_entry(0);
                 let reply = busy.send(&mut shards[1], &line, first);
                 busy.note(&line, &reply);
@@ -223,6 +225,19 @@ fn a_shared_ttl_is_found() {
 fn a_retry_in_other_groups_is_found() {
     let seed = (0..100).find(|seed| check(*seed, Some(Bug::RetryIgnoresGroup)).is_err());
     assert_eq!(seed.map(|seed| check(seed, None)), Some(Ok(())));
+}
+
+#[test]
+fn an_early_retry_in_one_group_does_not_let_the_job_expire_in_another() {
+    let mut shard = SingleShard::new(None);
+    shard.send(1, "GROUPADD t default");
+    shard.send(1, "GROUPADD t g");
+    let id = number(&shard.send(1, "PUB t job DELAY 1000 TTL 100"));
+    assert_eq!(shard.send(1, &format!("QRETRY t {id} GROUP g")), Reply::Int(1));
+    for ms in [500, 550] {
+        shard.next_entry(ms);
+    }
+    assert_eq!(items(&shard.send(1, "FETCH t")).len(), 1);
 }
 
 #[test]

@@ -157,6 +157,11 @@ impl Queues {
             if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_)))
                 || self.view().current_wait(job_key(key)).is_some()
             {
+                // Groups share a TTL. If it began now, it could end while the others still wait.
+                let due = state.and_then(|state| state.delay_end(self.clock)).filter(|_| op.group.is_some());
+                if let Some(due) = due {
+                    self.messages.start_ttl(&Ctx { time: due.max(ctx.time), ..*ctx }, id);
+                }
                 self.end_delay(ctx, key);
                 has_changed = true;
             }
