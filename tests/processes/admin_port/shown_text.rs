@@ -95,10 +95,9 @@ fn the_pages_of_a_search_list_each_job_once() {
     // The first jobs stay dead, and come after all the old events of the others.
     let (dead, retried) = (publish(140), publish(600));
     client.pipeline(retried.iter().map(|id| ["QRETRY", "t", id]));
-    client.ask(["FETCH", "t", "COUNT", "1000", "LEASE", "600000"]);
-    let leased = get(&cluster, "job-ids", &[("topic", "t"), ("state", "leased")]);
-    let targets = leased["targets"].as_array().unwrap().iter();
-    client.pipeline(targets.map(|target| ["ACK", "t", target["id"].as_str().unwrap()]));
+    let leased = client.ask(["FETCH", "t", "COUNT", "1000", "LEASE", "600000"]);
+    let ids = Vec::from_iter(leased.elements().iter().map(|job| job.elements()[0].text()));
+    client.pipeline(ids.iter().map(|id| ["ACK", "t", id]));
 
     let (mut listed, mut cursor) = (Vec::new(), None::<String>);
     loop {

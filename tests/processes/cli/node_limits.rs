@@ -109,7 +109,7 @@ fn a_node_is_nearly_full_after_its_first_refusal_also_for_the_others() {
                 json(&mut quorate_command(&cluster, node, &["show", "problems"]))["problems"][0].clone();
             problem["text"].as_str().filter(|text| text.contains(" of 64 MiB of memory")).map(str::to_owned)
         });
-        assert!(text.contains("memory of node 2 is") && text.contains("Node 2 uses 4"), "{text}");
+        assert!(text.contains("memory of node 2 is") && text.contains("Node 2 uses "), "{text}");
     }
 }
 

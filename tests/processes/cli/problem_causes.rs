@@ -219,7 +219,7 @@ fn a_topic_that_is_slowed_for_its_crashes_stays_first_until_a_job_succeeds() {
     cluster.stop(1);
     cluster.spawn(1);
     cluster.wait_for_all_shards(1);
-    assert_eq!(kinds(&list(&cluster)), ["crashes"]);
+    poll("only the crashes, after the catch-up", || (kinds(&list(&cluster)) == ["crashes"]).then_some(()));
     let mut worker = cluster.client(1);
     let job = worker.ask_all("FETCH render BLOCK 60000 FULL ISOLATE");
     let id = job.split("id: ").nth(1).and_then(|rest| rest.lines().next()).expect("a job");
