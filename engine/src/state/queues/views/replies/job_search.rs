@@ -7,7 +7,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::PAGE_BYTES;
 use quorate_protocol::op::{JobState, JobsPage};
 use quorate_protocol::reply::Reply;
@@ -25,6 +25,8 @@ pub(super) const EXAMINED_MAX: usize = 16_384;
 pub(super) const READ_BYTES_MAX: usize = 4 << 20;
 /// What each message counts toward `READ_BYTES_MAX` in addition to its contents.
 pub(super) const MESSAGE_BYTES: usize = 512;
+/// The same for each text, since `LevelChange::ShownTextFound` lets a search try several forms.
+const TEXT_BYTES: usize = 64;
 
 /// The options TENANT, KEY and CONTAINS, and what they have cost so far.
 #[derive(Default)]
@@ -32,6 +34,7 @@ struct Search {
     tenant: Option<Tenant>,
     key: Option<MessageKey>,
     text: Option<TextSearch>,
+    bytes_per_text: usize,
     read_bytes: usize,
     has_read_enough: bool,
 }
@@ -43,6 +46,7 @@ impl Search {
             tenant: filter.tenant.as_deref().map(Tenant::new),
             key: filter.key.as_deref().map(MessageKey::new),
             text: filter.text.as_ref().map(|text| TextSearch::new(text, level)),
+            bytes_per_text: if level.has(LevelChange::ShownTextFound) { TEXT_BYTES } else { 0 },
             ..Self::default()
         }
     }
@@ -61,6 +65,7 @@ impl Search {
             self.read_bytes += text.len();
             return true;
         };
+        self.read_bytes += self.bytes_per_text;
         search.is_in(text, &mut self.read_bytes)
     }
 }
