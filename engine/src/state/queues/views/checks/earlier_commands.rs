@@ -105,7 +105,7 @@ impl View<'_> {
     /// Checks the rights of a QREMOVE or QRETRY to the dead letters that a NACK creates before it.
     pub(super) fn check_dying_jobs(&self, op: &JobIds, jobs: &JobPlan) -> Result<(), Reply> {
         for DeliveryKey { group, .. } in op.ids.iter().flat_map(|id| jobs.dying(*id)) {
-            if *self.topics.topic_name_of(group) == op.topic {
+            if *self.topics.topic_name_of(group) == op.topic && op.reaches(&self.topics.group(group).name) {
                 self.check_future_dead_letter(group, &op.rights)?;
             }
         }
