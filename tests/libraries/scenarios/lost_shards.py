@@ -1,6 +1,8 @@
 """A client leaves its node only if that node cannot serve, and another one can."""
 
+import functools
 import itertools
+import operator
 import signal
 from binascii import crc_hqx
 from typing import NamedTuple
@@ -115,10 +117,14 @@ def _outlast(stage: Stage, layout: _Layout, dead: list[Node], crowd_size: int) -
     stage.cluster.call("LOCK", timer, "OWNER", "runner", "TTL", _OUTAGE_MS)
     at_once(lambda worker: worker.use_lost_shard(crowd_size), workers)
     poll("a lease ends", lambda: not fields(stage.cluster.call("LOCKINFO", timer))["holders"])
-    at_once(_Worker.wait_for_healthy_writes, workers)
-    for node in set(stage.cluster.nodes) - set(dead):
+
+    def check_problem(node: Node) -> None:
         text = stage.cluster.first_problem("no_leader", node)["text"]
         assert str(layout.lost) in text.partition("no leader of")[2], text
+
+    # All at once, because the outage must end within the time limit of the calls that wait.
+    checks = [functools.partial(check_problem, node) for node in set(stage.cluster.nodes) - set(dead)]
+    at_once(operator.call, checks + [worker.wait_for_healthy_writes for worker in workers])
     for node in dead:
         node.start()
     stage.cluster.wait_until_ready()
