@@ -8,10 +8,10 @@ import (
 	"os"
 	"strconv"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	quorate "github.com/quorate/quorate/client/go"
+	"github.com/quorate/quorate/client/go/benchmarks/internal/cpu"
 )
 
 func main() {
@@ -28,7 +28,7 @@ func main() {
 	defer stop()
 	var handled atomic.Int64
 	begunAt := time.Now()
-	cpuBefore := cpuTime()
+	cpuBefore := cpu.Time()
 	app := quorate.NewApp()
 	quorate.AddHandler(app, task, func(ctx context.Context, job *quorate.Job[int]) (sum int, err error) {
 		for step := range job.Body {
@@ -41,13 +41,7 @@ func main() {
 		return sum, nil
 	}, nil)
 	check(app.Run(ctx, q, options))
-	fmt.Println(time.Since(begunAt).Seconds(), (cpuTime() - cpuBefore).Seconds())
-}
-
-func cpuTime() time.Duration {
-	var usage syscall.Rusage
-	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
-	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+	fmt.Println(time.Since(begunAt).Seconds(), (cpu.Time() - cpuBefore).Seconds())
 }
 
 func check(err error) {
