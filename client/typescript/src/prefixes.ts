@@ -42,9 +42,11 @@ function mapOf<Binary extends boolean>(entries: Entry<Binary>[]): Map<Name<Binar
 function entriesOf<Binary extends boolean>(reply: RawReply, binary: Binary | undefined): Entry<Binary>[] {
   const { values } = reply as unknown as PrefixReply;
   const entries = Object.keys(values).map((field) => {
-    const name = nameBytes(field);
     // Without a copy, one value would keep its whole reply in memory.
     const value = data(binary ? Buffer.from(values[field]!) : values[field]!, binary, field);
+    const isAscii = Buffer.byteLength(field) === field.length;
+    if (isAscii) return { id: field, name: field, value };
+    const name = nameBytes(field);
     return { id: name.toString("latin1"), name: exactText(name) ?? data(name, binary, field), value };
   });
   // An object has names such as "10" first.

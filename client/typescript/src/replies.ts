@@ -50,15 +50,20 @@ export function fieldsOf<Binary extends boolean>(
   return decoded(reply, binary) as Record<string, Data<Binary>>;
 }
 
+/** It changes the maps of the reply, because a copy of a large one costs as much as reading it. */
 export function decoded<Binary extends boolean>(reply: RawReply, binary: Binary | undefined): Reply<Binary> {
   if (binary || reply === null || typeof reply !== "object" || reply instanceof RefusedError) {
     return reply as Reply<Binary>;
   }
+  if (Buffer.isBuffer(reply)) return exactText(reply) ?? refuseReply();
   if (Array.isArray(reply)) return reply.map((item) => decoded(item, binary));
-  if (!Buffer.isBuffer(reply) && Object.keys(reply).every((name) => name.isWellFormed()))
-    return Object.fromEntries(Object.entries(reply).map(([name, item]) => [name, decoded(item, binary)]));
-  const text = Buffer.isBuffer(reply) ? exactText(reply) : undefined;
-  // A caller must not take this error for a refusal, and repeat a write.
-  if (text === undefined) throw notText("the call has succeeded, but its reply");
-  return text;
+  const fields = reply as Record<string, Reply<Binary>>;
+  for (const name of Object.keys(reply))
+    fields[name] = name.isWellFormed() ? decoded(reply[name]!, binary) : refuseReply();
+  return fields;
+}
+
+/** A caller must not take this error for a refusal, and repeat a write. */
+function refuseReply(): never {
+  throw notText("the call has succeeded, but its reply");
 }

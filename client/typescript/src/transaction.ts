@@ -407,7 +407,12 @@ export function entryWords(call: string, entries: Entries): Word[] {
     throw new TypeError(`${call} needs an object, a Map or a list of pairs`);
   }
   const words: Word[] = [];
-  for (const pair of Symbol.iterator in entries ? entries : Object.entries(entries)) {
+  if (!(Symbol.iterator in entries)) {
+    // For a large object, Object.entries is several times slower.
+    for (const name of Object.keys(entries)) words.push(word(name), word(entries[name]!));
+    return words;
+  }
+  for (const pair of entries) {
     if (typeof pair !== "object" || pair === null)
       throw new TypeError("each entry must be a pair of a key and a value");
     words.push(word(pair[0]), word(pair[1]));

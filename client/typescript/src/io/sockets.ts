@@ -6,6 +6,7 @@ import { readFileSync } from "node:fs";
 import * as net from "node:net";
 import * as tls from "node:tls";
 import { AuthError, messageOf, type QuorateError, UnavailableError, UsageError } from "../errors.js";
+import { READ_BYTES } from "../protocol/frames.js";
 import type { Alarm, Host, Receiver, Wire } from "../protocol/ports.js";
 import type { Address } from "../protocol/url.js";
 import { now, TimerAlarm } from "./time.js";
@@ -15,6 +16,8 @@ const PART_BYTES = 128 << 10;
 const PEM_START = "-----BEGIN";
 const ATTEMPT_MS = 1000;
 const FLUSH_WITHIN_MS = 1000;
+// All sockets without TLS read into this, which saves an allocation and a stream for each read.
+const readBuffer = Buffer.allocUnsafeSlow(READ_BYTES);
 
 export class SocketHost implements Host {
   readonly now = now;
@@ -50,8 +53,16 @@ export class SocketHost implements Host {
       autoSelectFamily: true,
       autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
     };
+    if (!this.#isTls) {
+      const callback = (length: number): boolean => {
+        wire.receive(readBuffer.subarray(0, length));
+        return true;
+      };
+      const plain = net.connect({ ...options, onread: { buffer: readBuffer, callback } });
+      const wire = new SocketWire(plain, plain, receiver);
+      return wire;
+    }
     const tcp = net.connect(options).unref();
-    if (!this.#isTls) return new SocketWire(tcp, tcp, receiver);
     try {
       // The secret of the cluster may be rotated while this client runs.
       if (this.#caFile !== undefined) this.#ca = checked(readFileSync(this.#caFile));
@@ -107,7 +118,7 @@ class SocketWire implements Wire {
       socket.setNoDelay(true);
       this.#receiver?.wireOpened();
     });
-    socket.on("data", (data: Buffer) => this.#receiver?.wireReceived(data));
+    socket.on("data", (data: Buffer) => this.receive(data));
     socket.on("drain", () => {
       this.#writeParts();
       this.#receiver?.wireProgressed();
@@ -120,6 +131,10 @@ class SocketWire implements Wire {
 
   get backlog(): number {
     return this.#socket.writableLength + this.#partsBytes;
+  }
+
+  receive(data: Buffer): void {
+    this.#receiver?.wireReceived(data);
   }
 
   write(data: Buffer): void {

@@ -50,6 +50,10 @@ const STATUSES = ["OK", "PONG", "QUEUED", "RESET", "string", "none"];
 const SLAB_BYTES = 64 << 10;
 // Up to this length, a loop is quicker than a call into Node.js.
 const SHORT_TEXT = 48;
+// Up to this length, it is quicker to reserve three bytes for each unit of a text than to count them.
+const UNCOUNTED_TEXT = 256;
+/** The most bytes that one read of a socket gives. */
+export const READ_BYTES = 256 << 10;
 const HIGH = 2 ** 32;
 const EMPTY = Buffer.alloc(0);
 
@@ -66,7 +70,7 @@ export class FrameWriter {
   add(correlation: number, words: readonly Word[], stamp?: Stamp, opcode = 0, database?: number): void {
     let bytesMax = HEADER_BYTES + 29;
     for (const word of words) {
-      bytesMax += 4 + (word.length <= SHORT_TEXT ? 3 * word.length : Buffer.byteLength(word));
+      bytesMax += 4 + (word.length <= UNCOUNTED_TEXT ? 3 * word.length : Buffer.byteLength(word));
     }
     const slab = this.#reserve(bytesMax);
     const start = this.#end;
@@ -141,47 +145,46 @@ function notAFrame(text: string): FrameError {
   return new FrameError(`the reply is not a Quorate frame: ${JSON.stringify(text)}`);
 }
 
-/** Splits the bytes of one connection into frames. It changes and keeps the buffers. */
+/** Splits the bytes of one connection into frames. It copies them, so a socket can reuse its buffer. */
 export class FrameReader {
   #bytes: Buffer = EMPTY;
   #at = 0;
+  #end = 0;
   #frameEnd = 0;
   #view: DataView | undefined;
   #isDelivery = false;
-  // The parts of a large frame are joined once, when all have come.
-  #parts: Buffer[] = [];
-  #missing = 0;
+  /** The length of the next frame, if only a part of it has come. */
+  #awaited = 0;
 
-  push(data: Buffer): void {
-    this.#missing -= data.length;
-    if (this.#at === this.#bytes.length) {
-      this.#bytes = data;
+  push(data: Uint8Array): void {
+    if (this.#end + data.length > this.#bytes.length) {
+      const length = this.#end - this.#at + data.length;
+      // The last part of a large frame may come together with the next frames.
+      const room = this.#awaited > length ? this.#awaited + Math.min(this.#awaited, READ_BYTES) : length;
+      const bytes = Buffer.allocUnsafe(room);
+      this.#end = this.#at === this.#end ? 0 : this.#bytes.copy(bytes, 0, this.#at, this.#end);
       this.#at = 0;
-      return;
+      this.#bytes = bytes;
     }
-    this.#parts.push(data);
-    if (this.#missing > 0) return;
-    this.#bytes = Buffer.concat([this.#bytes.subarray(this.#at), ...this.#parts]);
-    this.#at = 0;
-    this.#parts = [];
+    this.#bytes.set(data, this.#end);
+    this.#end += data.length;
   }
 
   /** Returns the next frame, if it is complete. */
   next(): Frame | undefined {
     const bytes = this.#bytes;
     const start = this.#at;
-    if (start === bytes.length) {
+    if (start === this.#end) {
       this.#bytes = EMPTY;
-      this.#at = this.#missing = 0;
+      this.#at = this.#end = 0;
       return undefined;
     }
-    if (bytes[start] !== MAGIC) throw notAFrame(bytes.toString("utf8", start, start + 100));
-    if (bytes.length - start < HEADER_BYTES) return undefined;
+    if (bytes[start] !== MAGIC)
+      throw notAFrame(bytes.toString("utf8", start, Math.min(start + 100, this.#end)));
+    if (this.#end - start < HEADER_BYTES) return undefined;
     const end = start + HEADER_BYTES + bodyLength(bytes, start);
-    if (end > bytes.length) {
-      if (this.#parts.length === 0) this.#missing = end - bytes.length;
-      return undefined;
-    }
+    this.#awaited = end > this.#end ? end - start : 0;
+    if (this.#awaited > 0) return undefined;
     const crc = bytes.readUInt32LE(start + CRC_AT);
     put32(bytes, start + CRC_AT, 0);
     if (crc !== crc32(bytes.subarray(start, end)))

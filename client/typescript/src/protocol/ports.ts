@@ -20,6 +20,7 @@ export interface Wire {
 
 export interface Receiver {
   wireOpened(): void;
+  /** The wire may reuse the buffer after this call. */
   wireReceived(data: Buffer): void;
   /** A large write is sent. */
   wireProgressed(): void;

@@ -60,7 +60,7 @@ export function nameIn(words: readonly Word[]): Word {
 /** Splits a write of several keys into one for each shard. Other commands stay whole. */
 export function split(words: Word[], shards: number): Word[][] {
   const step = WORDS_PER_KEY[upper(words[0])];
-  if (!step || words.length === 1 || (words.length - 1) % step) return [words];
+  if (shards === 1 || !step || words.length === 1 || (words.length - 1) % step) return [words];
   const parts = new Map<number, Word[]>();
   for (let at = 1; at < words.length; at += step) {
     const shard = shardOf(words[at]!, shards);
