@@ -3,7 +3,7 @@
 // This file lists the types that do come back equal, so a type that it does not know is a change.
 // Two differences do not count: -0 returns as 0, and a property that is `undefined` is left out.
 
-import { readsAsBigint } from "./json.js";
+import { QUICK_DEPTH_MAX, readsAsBigint } from "./json.js";
 
 /** A part of a value that would come back as something else. */
 export interface Change {
@@ -11,6 +11,26 @@ export interface Change {
   readonly kind: string;
   /** Where it is, such as ".order.created". It is empty for the whole value. */
   readonly path: string;
+}
+
+/** Whether `JSON.stringify` writes this exactly, for every reader. */
+export function isSafeScalar(value: unknown): boolean {
+  return typeof value === "number" ? Math.abs(value) <= Number.MAX_SAFE_INTEGER : isScalar(value);
+}
+
+/** A quick check for the usual value: plain objects and arrays, around parts that `isLeaf` accepts. */
+export function isMadeOf(value: unknown, isLeaf: (part: unknown) => boolean, depth = 0): boolean {
+  if (isLeaf(value)) return true;
+  if (typeof value !== "object" || depth === QUICK_DEPTH_MAX || changedKind(value, true)) return false;
+  if (Array.isArray(value)) {
+    for (const item of value) if (!isMadeOf(item, isLeaf, depth + 1)) return false;
+    return true;
+  }
+  for (const name in value) {
+    const field = (value as Record<string, unknown>)[name];
+    if (field !== undefined && !isMadeOf(field, isLeaf, depth + 1)) return false;
+  }
+  return true;
 }
 
 /** Returns the first change of each kind. `toJson` has accepted the value, so it has no cycle. */
@@ -65,10 +85,10 @@ export function changedKind(value: unknown, isExact: boolean): string | undefine
   if (Array.isArray(object) && Object.values(object).length !== object.length) {
     return "an array with holes or named properties";
   }
-  const isEnumerable = (key: symbol): boolean => Object.prototype.propertyIsEnumerable.call(object, key);
-  return Object.getOwnPropertySymbols(object).some(isEnumerable)
-    ? "an object with a symbol as a key"
-    : undefined;
+  for (const key of Object.getOwnPropertySymbols(object)) {
+    if (Object.prototype.propertyIsEnumerable.call(object, key)) return "an object with a symbol as a key";
+  }
+  return undefined;
 }
 
 /** It also knows the arrays and objects of another realm, in which test runners such as Jest run. */

@@ -4,6 +4,8 @@ import { isUtf8 } from "node:buffer";
 import { types } from "node:util";
 
 const MAY_HAVE_LARGE_NUMBER = /(?<![\d."])\d{16}|\d[eE]\+?\d{3}/;
+/** The quick checks of a value give up at this depth, which also ends a cycle. */
+export const QUICK_DEPTH_MAX = 200;
 
 // The declarations of TypeScript lack the source text of JSON values.
 const SOURCE_JSON = JSON as unknown as {
@@ -71,10 +73,23 @@ export function readsAsBigint(token: string, isExact: boolean): boolean {
   return isExact ? !Number.isSafeInteger(number) : Number.isFinite(number) && String(number) !== token;
 }
 
+function hasOnlySafeNumbers(value: unknown, depth: number): boolean {
+  if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  if (typeof value !== "object" || value === null) return true;
+  if (depth === QUICK_DEPTH_MAX) return false;
+  if (Array.isArray(value)) return value.every((item) => hasOnlySafeNumbers(item, depth + 1));
+  for (const name in value) {
+    if (!hasOnlySafeNumbers((value as Record<string, unknown>)[name], depth + 1)) return false;
+  }
+  return true;
+}
+
 export function fromJson(bytes: Buffer, isExact: boolean): unknown {
   if (!isUtf8(bytes)) throw new SyntaxError("the bytes are not UTF-8");
   const json = bytes.toString();
-  if (!mayHaveLargeNumber(json)) return JSON.parse(json);
+  const value: unknown = JSON.parse(json);
+  // The search of the text is slower, and also finds the digits of many a UUID.
+  if (hasOnlySafeNumbers(value, 0) || !mayHaveLargeNumber(json)) return value;
   return SOURCE_JSON.parse(json, (_, item, { source }) => {
     if (typeof item !== "number") return item;
     if (readsAsBigint(source, isExact)) return BigInt(source);

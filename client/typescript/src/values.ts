@@ -5,7 +5,7 @@
 import { types } from "node:util";
 import { word } from "./arguments.js";
 import { UsageError } from "./errors.js";
-import { type Change, findChanges, instanceKind } from "./json-changes.js";
+import { type Change, findChanges, instanceKind, isMadeOf, isSafeScalar } from "./json-changes.js";
 import { fromJson, mayHaveLargeNumber, toJson } from "./json.js";
 import type { Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
@@ -35,8 +35,23 @@ export interface Encoded {
   readonly changes: readonly Change[];
 }
 
+/** The JSON of a value that is known to come back equal. It is encoded without further checks. */
+export class CheckedJson {
+  readonly text: string;
+
+  constructor(text: string) {
+    this.text = text;
+  }
+}
+
+function encodeJson(prefix: string, value: unknown, isExact: boolean): Encoded {
+  if (value instanceof CheckedJson) return { word: prefix + value.text, changes: [] };
+  if (isMadeOf(value, isSafeScalar)) return { word: prefix + JSON.stringify(value), changes: [] };
+  return { word: prefix + toJson(value, isExact), changes: findChanges(value, isExact) };
+}
+
 export function encodeBody(body: unknown, isJson: boolean | undefined, isExact: boolean): Encoded {
-  if (isJson) return { word: toJson(body, isExact), changes: findChanges(body, isExact) };
+  if (isJson) return encodeJson("", body, isExact);
   if (typeof body !== "string" || body.isWellFormed()) return { word: word(body as Value), changes: [] };
   return {
     word: body.toWellFormed(),
@@ -46,9 +61,7 @@ export function encodeBody(body: unknown, isJson: boolean | undefined, isExact: 
 
 /** Returns `json:` and JSON, or `bytes:` and bytes. */
 export function encodeValue(value: unknown, isExact: boolean): Encoded {
-  if (!ArrayBuffer.isView(value)) {
-    return { word: JSON_PREFIX + toJson(value, isExact), changes: findChanges(value, isExact) };
-  }
+  if (!ArrayBuffer.isView(value)) return encodeJson(JSON_PREFIX, value, isExact);
   const changes = types.isUint8Array(value) ? [] : [{ kind: instanceKind(value), path: "" }];
   return { word: Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]), changes };
 }

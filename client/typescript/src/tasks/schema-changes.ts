@@ -103,18 +103,25 @@ export function differingPath(expected: unknown, read: unknown): string | undefi
   return undefined;
 }
 
-/** A quick check for the usual value: plain JSON and dates, which the schema returns as they are. */
+export function isPlainDate(value: unknown): value is Date {
+  return value instanceof Date && Object.getPrototypeOf(value) === Date.prototype;
+}
+
+/** Whether a schema has returned a value as it was. The objects of that must be plain, or dates. */
 export function isUnchanged(value: unknown, output: unknown): boolean {
   if (typeof value === "string" && output instanceof Date) return Date.parse(value) === output.getTime();
   if (!isObject(value) || !isObject(output)) return value === output;
-  const prototype: unknown = Object.getPrototypeOf(value);
-  if (prototype !== Object.getPrototypeOf(output)) return false;
-  if (prototype === Date.prototype) return value.valueOf() === output.valueOf();
-  if (prototype !== Object.prototype && prototype !== Array.prototype) return false;
-  const keys = Reflect.ownKeys(output);
-  return (
-    keys.length === Reflect.ownKeys(value).length && keys.every((key) => isUnchanged(value[key], output[key]))
-  );
+  if (value instanceof Date) return isPlainDate(output) && value.getTime() === output.getTime();
+  if (changedKind(output, true) || Array.isArray(value) !== Array.isArray(output)) return false;
+  if (Array.isArray(value))
+    return value.length === output.length && value.every((item, at) => isUnchanged(item, output[at]));
+  let added = 0;
+  for (const key in value) {
+    if (!isUnchanged(value[key], output[key])) return false;
+    if (value[key] !== undefined) added--;
+  }
+  for (const key in output) if (output[key] !== undefined) added++;
+  return added === 0;
 }
 
 /** Two runs of a transform may make objects that differ only in the identity of their functions. */

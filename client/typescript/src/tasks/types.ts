@@ -2,9 +2,10 @@
 // the fields that the schema strips.
 
 import { isDeepStrictEqual } from "node:util";
+import { isMadeOf, isSafeScalar } from "../json-changes.js";
 import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
-import { PATH_LENGTH_MAX } from "../values.js";
-import { differingPath, findSchemaChange, isUnchanged } from "./schema-changes.js";
+import { CheckedJson, PATH_LENGTH_MAX } from "../values.js";
+import { differingPath, findSchemaChange, isPlainDate, isUnchanged } from "./schema-changes.js";
 import { flawOf } from "./schema-flaws.js";
 import { withoutStripped } from "./schema-strips.js";
 
@@ -57,15 +58,17 @@ export function checkStorable(schema: Schema | undefined, what: string): void {
     throw new TypeError(`${what}, as JSON, does not match its schema, regardless of its value: ${flaw}`);
 }
 
-/** Returns the value to store. Throws a `TypeError` if a reader would refuse it, or get something else. */
+/** Returns the value to encode. Throws a `TypeError` if a reader would refuse it, or get something else. */
 export function toStored(schema: Schema | undefined, value: unknown, what: string): unknown {
   if (ArrayBuffer.isView(value))
     throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
   if (!schema) return value;
-  const plain = throughJson(value);
+  const isUsual = isMadeOf(value, isUsualPart);
+  const plain = isUsual ? copyJson(value) : throughJson(value);
   const parse = (input: unknown): unknown => fromStored(schema, input, what);
   const output = parse(copyJson(plain));
-  if (isUnchanged(value, output)) return plain;
+  if ((isUsual || isMadeOf(value, isComparablePart)) && isUnchanged(value, output))
+    return isUsual ? new CheckedJson(JSON.stringify(plain)) : plain;
   const isInvented = value === undefined && output !== undefined && output !== null;
   if (isInvented && validate(schema, undefined, what).value === undefined)
     throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
@@ -88,6 +91,16 @@ export function toStored(schema: Schema | undefined, value: unknown, what: strin
       return false;
     }
   });
+}
+
+/** Whether `copyJson` gives the same as JSON for this. */
+function isUsualPart(part: unknown): boolean {
+  if (typeof part !== "object" || part === null) return isSafeScalar(part);
+  return isPlainDate(part) && !Object.hasOwn(part, "toJSON") && !Number.isNaN(part.getTime());
+}
+
+function isComparablePart(part: unknown): boolean {
+  return typeof part !== "object" || part === null || isPlainDate(part);
 }
 
 function checkStable(parse: (input: unknown) => unknown, stored: unknown, what: string): void {
@@ -115,12 +128,25 @@ function differenceOfOutputs(
   }
 }
 
-/** A schema may change its input in place. In the stored value, a reader would repeat that change. */
+/**
+ * Returns what JSON would bring back. A schema gets a copy, because it may change its input in place. In
+ * the stored value, a reader would repeat that change.
+ */
 function copyJson(value: unknown): unknown {
-  if (Array.isArray(value)) return value.map(copyJson);
-  if (typeof value !== "object" || value === null) return value;
+  // -0 becomes 0.
+  if (typeof value !== "object" || value === null) return value === 0 ? 0 : value;
+  if (Array.isArray(value)) {
+    const items: unknown[] = [];
+    for (const item of value) items.push(copyJson(item));
+    return items;
+  }
+  if (value instanceof Date) return value.toJSON();
   const copy: Record<string, unknown> = { ...value };
-  for (const key in copy) if (typeof copy[key] === "object") copy[key] = copyJson(copy[key]);
+  for (const key in copy) {
+    const field = copy[key];
+    if (field === undefined) delete copy[key];
+    else if (field === 0 || (typeof field === "object" && field !== null)) copy[key] = copyJson(field);
+  }
   return copy;
 }
 
