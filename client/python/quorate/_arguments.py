@@ -46,16 +46,18 @@ class Fence(Protocol):
 
 
 def word(value: Value) -> bytes:
+    if type(value) is bytes:
+        return value
     if isinstance(value, str):
         try:
             return value.encode()
         except UnicodeEncodeError:
             advice = "pass bytes, such as name.encode(errors='surrogateescape') for a name from a reply"
             raise UsageError(f"the text has a surrogate, which UTF-8 cannot store; {advice}") from None
-    if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value)
     if isinstance(value, int) and not isinstance(value, bool):
         return b"%d" % value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
     if isinstance(value, float):
         return float.__repr__(value).encode()
     advice = getattr(type(value), "_advice_for_word", "serialize it first")

@@ -161,14 +161,7 @@ class AsyncClient:
         TYPE gives `"string"`, `"none"` or, as bytes, `b"hash"`.
         The client does not renew or return the locks and messages that are taken in this way.
         """
-        words = [word(command), *map(word, arguments)]
-        if words[0].upper() == b"PUB":
-            await self._check_names([words])
-        if words[0].upper() in routing.WORDS_PER_KEY:
-            return await self._write_to_shards(words)
-        if words[0].upper() == b"SELECT" and words[1:] == [word(self._core.transport.database)]:
-            return await self._send(Request(words, Resend.READ))
-        return await self._send(routing.request_for(words))
+        return await self._call([word(command), *map(word, arguments)])
 
     async def commit(self, transaction: Transaction) -> list[Any]:
         """Executes a transaction, and returns the reply to each command, as `call` does.
@@ -207,7 +200,7 @@ class AsyncClient:
     async def get_many(self, keys: Iterable[Name]) -> list[bytes | None]:
         """Returns the values of keys, in their order. The read is atomic within each shard."""
         names = list_words("keys", keys)
-        return list(await self.call("MGET", *names)) if names else []
+        return list(await self._call([b"MGET", *names])) if names else []
 
     async def get_versioned(self, key: Name) -> Versioned:
         """Returns the value and the version of a key, for `if_version` and `Transaction.watch`."""
@@ -265,7 +258,7 @@ class AsyncClient:
     async def set_many(self, values: Mapping[AnyStr, Value]) -> None:
         """Writes keys, atomically within each shard."""
         if words := pair_words("values", values):
-            await self.call("MSET", *words)
+            await self._call([b"MSET", *words])
 
     async def delete(self, *keys: Name) -> int:
         """Deletes keys, atomically within each shard. Returns how many of them existed."""
@@ -351,7 +344,7 @@ class AsyncClient:
         A hash has at most 8 MiB, and one call writes at most 16,384 fields.
         """
         words = pair_words("fields", fields)
-        return int(await self.call("HSET", key, *words)) if words else 0
+        return int(await self._call([b"HSET", word(key), *words])) if words else 0
 
     async def delete_fields(self, key: Name, *fields: Name) -> int:
         """Deletes fields of a hash, and the key with the last one. Returns how many existed."""
@@ -800,6 +793,16 @@ class AsyncClient:
     async def _check_names(self, commands: list[list[bytes]]) -> None:
         if (job := current_job.get()) and not job.has_handler_ended:
             await job.mistakes.check_names(commands, self._core.transport, self._timeout)
+
+    async def _call(self, words: list[bytes]) -> Any:
+        command = words[0].upper()
+        if command == b"PUB":
+            await self._check_names([words])
+        if command in routing.WORDS_PER_KEY:
+            return await self._write_to_shards(words)
+        if command == b"SELECT" and words[1:] == [word(self._core.transport.database)]:
+            return await self._send(Request(words, Resend.READ))
+        return await self._send(routing.request_for(words))
 
     def _send(self, request: Request) -> Awaitable[Any]:
         if job := current_job.get():

@@ -51,7 +51,7 @@ def name_in(words: list[bytes]) -> bytes:
 def split(words: list[bytes], shards: int) -> list[list[bytes]]:
     """Splits a command of `WORDS_PER_KEY` into one for each shard."""
     step = WORDS_PER_KEY[words[0].upper()]
-    if len(words) == 1 or (len(words) - 1) % step:
+    if shards == 1 or len(words) == 1 or (len(words) - 1) % step:
         return [words]
     parts: dict[int, list[bytes]] = {}
     for at in range(1, len(words), step):
