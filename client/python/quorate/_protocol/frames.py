@@ -16,6 +16,7 @@ _SESSION_FLAG, _DATABASE_FLAG = 1, 4
 _HEADER = struct.Struct("<BBBBIQHHI")
 _SESSION = struct.Struct("<QQQ")
 _U32 = struct.Struct("<I")
+_length_at = struct.Struct("<xI").unpack_from
 _I64 = struct.Struct("<q")
 # The first fields of FETCH FULL without key and headers, up to the body: constant parts, each
 # followed by a number. Further fields may follow.
@@ -86,17 +87,22 @@ def take_frame(buffer: bytearray) -> Frame | None:
     end = _HEADER.size + length
     if len(buffer) < end:
         return None
-    body = bytes(buffer[_HEADER.size : end])
-    if crc != crc32(body, crc32(buffer[:20] + _ZERO_CRC)):
+    buffer[20:24] = _ZERO_CRC
+    if len(buffer) == end:
+        frame = buffer.take_bytes()
+    else:
+        # With a length, `take_bytes` would copy all later frames.
+        frame = bytes(buffer[:end])
+        del buffer[:end]
+    if crc != crc32(frame):
         raise FrameError("the checksum of a frame does not match")
-    del buffer[:end]
     try:
-        reply, at = _decode(body, 0, 0)
+        reply, at = _decode(frame, _HEADER.size, 0)
         if kind == _ERROR:
             kind, reply = REPLY, refusal_of_fields(reply)
     except LookupError, TypeError, AttributeError, ValueError, struct.error:
         raise FrameError("a reply is malformed") from None
-    if at != length:
+    if at != end:
         raise FrameError("a reply does not have the length of its frame")
     return Frame(kind, correlation, reply)
 
@@ -119,7 +125,7 @@ def _decode(body: bytes, at: int, depth: int) -> tuple[Any, int]:
     if tag == 2:
         return _I64.unpack_from(body, at + 1)[0], at + 9
     if tag == 3:
-        end = at + 5 + _U32.unpack_from(body, at + 1)[0]
+        end = at + 5 + _length_at(body, at)[0]
         return body[at + 5 : end], end
     if tag == 4:
         end = at + 6 + _U32.unpack_from(body, at + 2)[0]
@@ -127,14 +133,20 @@ def _decode(body: bytes, at: int, depth: int) -> tuple[Any, int]:
         return refusal(code, body[at + 6 : end].decode(errors="replace")), end
     if tag > 6 or depth >= _DEPTH_MAX:
         raise FrameError("a reply has an unknown tag, or is nested too deep")
-    count = _U32.unpack_from(body, at + 1)[0]
+    count = _length_at(body, at)[0]
     at += 5
     if tag == 6:
         return _decode_map(body, at, count, depth + 1)
-    values = []
+    values: list[Any] = []
     for _ in range(count):
-        value, at = _decode(body, at, depth + 1)
-        values.append(value)
+        # Only a short cut: a call for each string doubles the cost of a long list.
+        if body[at] == 3:
+            start = at + 5
+            at = start + _length_at(body, at)[0]
+            values.append(body[start:at])
+        else:
+            value, at = _decode(body, at, depth + 1)
+            values.append(value)
     return values, at
 
 
@@ -161,7 +173,18 @@ def _decode_map(body: bytes, at: int, count: int, depth: int) -> tuple[dict[str,
                 fields["salt"] = _I64.unpack_from(body, at)[0]
                 return fields, at + _I64.size
     for _ in range(count):
-        name, at = _decode(body, at, depth)
-        name = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
-        fields[name], at = _decode(body, at, depth)
+        # The short cuts for strings are those of a list.
+        if body[at] == 3:
+            start = at + 5
+            at = start + _length_at(body, at)[0]
+            name = body[start:at].decode("utf-8", "surrogateescape")
+        else:
+            other, at = _decode(body, at, depth)
+            name = str(other)
+        if body[at] == 3:
+            start = at + 5
+            at = start + _length_at(body, at)[0]
+            fields[name] = body[start:at]
+        else:
+            fields[name], at = _decode(body, at, depth)
     return fields, at
