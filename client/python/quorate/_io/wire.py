@@ -9,7 +9,9 @@ from collections.abc import Callable
 from .._errors import Error, UnavailableError
 from .._protocol.ports import Receiver
 
-_CHUNK_BYTES = 64 << 10
+_CHUNK_BYTES = 256 << 10
+# A read allocates its whole size, so only a full one is followed by a large one.
+_SMALL_READ_BYTES, _LARGE_READ_BYTES = 64 << 10, 1 << 20
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
@@ -20,6 +22,7 @@ class SocketWire:
         self.is_closed = False
         self._socket: socket.socket | None = None
         self._output = bytearray()
+        self._read_bytes = _SMALL_READ_BYTES
         self._receiver = receiver
         self._on_change = on_change
 
@@ -40,12 +43,13 @@ class SocketWire:
             self._receiver.wire_opened()
 
     def write(self, data: bytes) -> None:
-        had_backlog = bool(self._output)
-        self._output += data
-        if not had_backlog:
-            self._send()
-            if self._output:
-                self._on_change(self)
+        if self._output:
+            self._output += data
+            return
+        sent = self._send(data if len(data) <= _CHUNK_BYTES else memoryview(data))
+        if sent < len(data):
+            self._output += memoryview(data)[sent:]
+            self._on_change(self)
 
     def discard_unsent(self) -> None:
         if self._socket is not None:
@@ -68,7 +72,7 @@ class SocketWire:
     def on_readable(self) -> None:
         while (sock := self._socket) is not None:
             try:
-                data = sock.recv(_CHUNK_BYTES)
+                data = sock.recv(self._read_bytes)
             except _WOULD_BLOCK:
                 return
             except OSError as error:
@@ -77,24 +81,27 @@ class SocketWire:
             if not data:
                 self._receiver.wire_failed(UnavailableError("the node closed the connection"))
                 return
+            self._read_bytes = _SMALL_READ_BYTES if len(data) < _SMALL_READ_BYTES else _LARGE_READ_BYTES
             self._receiver.wire_received(data)
             if not (self._socket and isinstance(sock, ssl.SSLSocket) and sock.pending()):
                 return
 
     def on_writable(self) -> None:
-        before = len(self._output)
-        self._send()
-        if len(self._output) < before:
+        if sent := self._send(self._output):
+            del self._output[:sent]
             if not self._output:
                 self._on_change(self)
             self._receiver.wire_progressed()
 
-    def _send(self) -> None:
-        while self._output and self._socket is not None:
+    def _send(self, data: bytes | bytearray | memoryview) -> int:
+        """Returns how many bytes need not be sent any more."""
+        sent = 0
+        while sent < len(data) and self._socket is not None:
             try:
-                del self._output[: self._socket.send(self._output[:_CHUNK_BYTES])]
+                sent += self._socket.send(data[sent : sent + _CHUNK_BYTES])
             except _WOULD_BLOCK:
-                return
+                break
             except OSError:
                 # The next read reports the end, after the node's goodbye with the reason.
-                self._output.clear()
+                return len(data)
+        return sent
