@@ -3,6 +3,7 @@
 import logging
 import re
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any, Literal, NamedTuple
 
 from ._arguments import shown
@@ -13,6 +14,9 @@ Use = Literal["body", "step", "signal", "result", "progress"]
 _SCALARS = frozenset({type(None), bool, int, float})
 # JSON joins the two halves into one character.
 _SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
+_PLAIN_TYPES = _SCALARS | {str, list, dict}
+# From this length on, a check of all items together is quicker than a loop.
+_LONG = 16
 _SPLIT_TEXT = "str with a split surrogate pair"
 _PATH_CHARACTERS_MAX = 200
 _SUBJECTS = {
@@ -55,7 +59,13 @@ def find_change(value: Any) -> Change | None:
 
 def _find_within(whole: list[Any] | dict[Any, Any]) -> Change | None:
     pending: list[tuple[Any, tuple[object, ...]]] = [(whole, ())]
+    may_skip = True
     for container, path in pending:
+        # After a fault, the loop only has to find its path.
+        if may_skip and len(container) >= _LONG:
+            may_skip = _is_plain(container)
+            if may_skip:
+                continue
         items: Iterable[tuple[Any, Any]] = enumerate(container)
         if type(container) is dict:
             items = container.items()
@@ -74,6 +84,24 @@ def _find_within(whole: list[Any] | dict[Any, Any]) -> Change | None:
             elif kind not in _SCALARS:
                 return Change(kind.__name__, (*path, key))
     return None
+
+
+def _is_plain(container: object) -> bool:
+    """Checks one depth at a time, mostly in loops of C. In doubt, it returns False."""
+    level: list[Any] = [container]
+    while level:
+        kinds = set(map(type, level))
+        if not kinds <= _PLAIN_TYPES:
+            return False
+        texts, lists, dicts = (
+            [] if kind not in kinds else level if len(kinds) == 1 else [x for x in level if type(x) is kind]
+            for kind in (str, list, dict)
+        )
+        keys = list(chain.from_iterable(dicts))
+        if not set(map(type, keys)) <= {str} or _is_split("".join(keys)) or _is_split("".join(texts)):
+            return False
+        level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
+    return True
 
 
 def _is_split(text: str) -> bool:

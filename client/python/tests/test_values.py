@@ -142,6 +142,13 @@ class ValuesTest(NodeTest):
                 else:
                     self.assertTrue(is_equal)
 
+    def test_a_change_is_found_at_the_end_of_a_long_list(self) -> None:
+        rows = [{"id": number, "tags": ["\ud83d", "\ude00"], "note": None} for number in range(100)]
+        self.q.publish(self.name, rows, json=True)
+        for part in (1, 2), Text("a"), {1: 2}, {Text("id"): 1}, "\ud83d\ude00", {"\ud83d\ude00": 1}:
+            with self.subTest(part=ascii(part)), self.assertRaisesRegex(TypeError, r"at \[100\]\['tags'\]"):
+                self.q.publish(self.name, [*rows, {"tags": [part]}], json=True)
+
     def test_exact_values_refuses_in_each_use(self) -> None:
         q, fault = (
             self.connect(self.url),
