@@ -29,6 +29,9 @@ const (
 
 var errIdle = errors.New("the connection is not needed any more")
 
+// largeBuffers has empty buffers for the frames that exceed a batch.
+var largeBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // conn is one connection to a node. Each exchange that begins on it ends, at the latest with it.
 type conn struct {
 	link   *link
@@ -182,12 +185,7 @@ func (cn *conn) writeFrames() error {
 	for await(cn.ctx, cn.wake) {
 		// Other callers are often about to send, and can share the system call.
 		runtime.Gosched()
-		for batch := cn.nextBatch(); len(batch) > 0; batch = cn.nextBatch() {
-			out := buffer
-			for _, x := range batch {
-				out = x.frame.Append(out)
-			}
-			clear(batch)
+		for out := cn.encodeBatch(buffer); len(out) > 0; out = cn.encodeBatch(buffer) {
 			for chunk := range slices.Chunk(out, batchBytes) {
 				if _, err := cn.stream.Write(chunk); err != nil {
 					return err
@@ -196,22 +194,37 @@ func (cn *conn) writeFrames() error {
 					cn.silence.Store(0)
 				}
 			}
+			if cap(out) > batchBytes {
+				largeBuffers.Put(new(out[:0]))
+			}
 		}
 	}
 	return ErrClosed
 }
 
-func (cn *conn) nextBatch() []*exchange {
+// encodeBatch returns the next frames, in the empty buffer if they fit.
+//
+// It holds the mutex while it reads their words. So nothing reads them after an exchange is done or
+// retracted, and they may be borrowed.
+func (cn *conn) encodeBatch(buffer []byte) []byte {
 	cn.mu.Lock()
 	defer cn.mu.Unlock()
-	count, bytes := 0, 0
+	count, bytes, room := 0, 0, 0
 	for ; count < len(cn.unsent) && bytes < batchBytes/2; count++ {
-		cn.unsent[count].isSent = true
-		bytes += cn.unsent[count].bytes
+		x := cn.unsent[count]
+		x.isSent = true
+		bytes += x.bytes
+		room += x.bytes + x.frame.OverheadMax()
 	}
-	batch := cn.unsent[:count]
+	if room > cap(buffer) {
+		buffer = slices.Grow(*largeBuffers.Get().(*[]byte), room)
+	}
+	for _, x := range cn.unsent[:count] {
+		buffer = x.frame.Append(buffer)
+	}
+	clear(cn.unsent[:count])
 	cn.unsent, cn.sentBytes = cn.unsent[count:], cn.sentBytes+bytes
-	return batch
+	return buffer
 }
 
 // watch returns when the connection should end.

@@ -2,8 +2,6 @@ package quorate
 
 import (
 	"context"
-	"maps"
-	"slices"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
@@ -30,7 +28,7 @@ func (c *Client) SetFields(ctx context.Context, key string, fields map[string][]
 	if len(fields) == 0 {
 		return 0, nil
 	}
-	return asCount(c.send(ctx, write(withPairs([]string{"HSET", key}, fields)...)))
+	return asCount(c.send(ctx, write(hsetWords(key, fields, borrowed)...)))
 }
 
 // DeleteFields deletes fields of a hash, and returns how many existed.
@@ -57,12 +55,4 @@ func hashFields(reply any) map[string][]byte {
 		fields[string(field.Name)] = wire.As[[]byte](field.Value)
 	}
 	return fields
-}
-
-// withPairs sorts the names, because a hash keeps the order of insertion.
-func withPairs(words []string, pairs map[string][]byte) []string {
-	for _, name := range slices.Sorted(maps.Keys(pairs)) {
-		words = append(words, name, string(pairs[name]))
-	}
-	return words
 }

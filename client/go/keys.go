@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -43,7 +44,7 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) ([][]byte, error) 
 		return nil, nil
 	}
 	replies, err := call[[]any](ctx, c, read(append([]string{"MGET"}, keys...)...))
-	var values [][]byte
+	values := slices.Grow([][]byte(nil), len(replies))
 	for _, reply := range replies {
 		values = append(values, wire.As[[]byte](reply))
 	}
@@ -64,7 +65,7 @@ func versionIn(reply any) int64 { return wire.As[int64](wire.At(reply, 1)) }
 
 // Set writes a key. It returns [ErrConflict] if a condition of the options does not hold.
 func (c *Client) Set(ctx context.Context, key string, value []byte, options *SetOptions) error {
-	words, err := setWords(key, value, orZero(options))
+	words, err := setWords(key, borrowed(value), orZero(options))
 	if err != nil {
 		return err
 	}
@@ -75,8 +76,8 @@ func (c *Client) Set(ctx context.Context, key string, value []byte, options *Set
 	return err
 }
 
-func setWords(key string, value []byte, o SetOptions) ([]string, error) {
-	words := with([]string{"SET", key, string(value)}, o.TTL != 0, "PX", millis(o.TTL))
+func setWords(key, value string, o SetOptions) ([]string, error) {
+	words := with([]string{"SET", key, value}, o.TTL != 0, "PX", millis(o.TTL))
 	words = with(words, o.KeepTTL, "KEEPTTL")
 	words = with(words, o.IfAbsent, "NX")
 	words = with(words, o.IfExists, "XX")
@@ -89,7 +90,11 @@ func (c *Client) SetMany(ctx context.Context, values map[string][]byte) error {
 	if len(values) == 0 {
 		return nil
 	}
-	_, err := c.sendToShards(ctx, withPairs([]string{"MSET"}, values))
+	words := append(make([]string, 0, 1+2*len(values)), "MSET")
+	for key, value := range values {
+		words = append(words, key, borrowed(value))
+	}
+	_, err := c.sendToShards(ctx, words)
 	return err
 }
 

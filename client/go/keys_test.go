@@ -1,6 +1,7 @@
 package quorate_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,23 @@ func firstError[T any](states iter.Seq2[T, error]) error {
 		return err
 	}
 	return nil
+}
+
+func TestCallerMayChangeALargeValueAfterItsCall(t *testing.T) {
+	q := client(t)
+	value, tx := make([]byte, 1<<20), new(quorate.Tx)
+	tx.Set("first", value, nil)
+	// These calls give up at all stages of sending.
+	for round := range 100 {
+		_ = q.Set(within(t, time.Duration(round)*20*time.Microsecond), "last", value, nil)
+		copy(value, bytes.Repeat([]byte{byte(round + 1)}, len(value)))
+		if stored, err := q.Get(ctx, "last"); err == nil {
+			equal(t, bytes.Count(stored, stored[:1]), len(value))
+			equal(t, int(stored[0]) <= round, true)
+		}
+	}
+	must(q.Commit(ctx, tx))
+	equal(t, bytes.Count(must(q.Get(ctx, "first")), []byte{0}), len(value))
 }
 
 func TestKeys(t *testing.T) {

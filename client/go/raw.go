@@ -20,7 +20,7 @@ import (
 // FETCH as id@attempt. After a lost reply, a command that is unsafe to repeat ends with
 // [ErrInDoubt].
 func (c *Client) Do(ctx context.Context, command string, args ...any) (any, error) {
-	words, err := toWords(command, args)
+	words, err := toWords(command, args, borrowed)
 	if err != nil {
 		return nil, err
 	}
@@ -88,14 +88,14 @@ func waitOptions(words []string) map[string]string {
 	return options
 }
 
-func toWords(command string, args []any) ([]string, error) {
-	words := []string{strings.ToUpper(command)}
+func toWords(command string, args []any, word wordOf) ([]string, error) {
+	words := append(make([]string, 0, 1+len(args)), strings.ToUpper(command))
 	for i, arg := range args {
 		switch arg := arg.(type) {
 		case string:
 			words = append(words, arg)
 		case []byte:
-			words = append(words, string(arg))
+			words = append(words, word(arg))
 		case int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64:
 			words = append(words, fmt.Sprint(arg))
 		case float32:
@@ -137,6 +137,9 @@ func (c *Client) sendToShards(ctx context.Context, words []string) (any, error) 
 	shards, err := c.shardCount(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if shards == 1 {
+		return c.send(ctx, write(words...))
 	}
 	parts := map[int][]string{}
 	for i := 1; i < len(words); i += step {

@@ -78,7 +78,7 @@ func (tx *Tx) Fence(lock *Lock) {
 // Set is like [Client.Set]. If a condition does not hold, its reply is nil, and the other commands
 // take effect.
 func (tx *Tx) Set(key string, value []byte, options *SetOptions) {
-	tx.addUnless(setWords(key, value, orZero(options)))
+	tx.addUnless(setWords(key, copied(value), orZero(options)))
 }
 
 // Delete deletes a key.
@@ -95,7 +95,7 @@ func (tx *Tx) Expire(key string, ttl time.Duration) {
 // SetFields is like [Client.SetFields]. Without fields, it adds no command.
 func (tx *Tx) SetFields(key string, fields map[string][]byte) {
 	if len(fields) > 0 {
-		tx.add(withPairs([]string{"HSET", key}, fields)...)
+		tx.add(hsetWords(key, fields, copied)...)
 	}
 }
 
@@ -110,7 +110,7 @@ func (tx *Tx) DeleteFields(key string, fields ...string) {
 func (tx *Tx) IncrementField(key, field string, by int64) { tx.add("HINCRBY", key, field, decimal(by)) }
 
 // Do adds any other command, with arguments as in [Client.Do]. SELECT holds for the later commands.
-func (tx *Tx) Do(command string, args ...any) { tx.addUnless(toWords(command, args)) }
+func (tx *Tx) Do(command string, args ...any) { tx.addUnless(toWords(command, args, copied)) }
 
 // addUnless adds a command, or makes the commit fail with the error.
 func (tx *Tx) addUnless(words []string, err error) {
@@ -196,6 +196,11 @@ func (tx *Tx) firstRecipient() string {
 // request returns an EXEC without a session, with further commands at its end.
 func (tx *txDraft) request(further ...[]string) (*request, error) {
 	r := read(append([]string{"EXEC", decimal(len(tx.watched) / 2)}, tx.watched...)...)
+	count := 2 // For STRICT.
+	for _, command := range tx.commands {
+		count += 1 + len(command.words)
+	}
+	r.words = slices.Grow(r.words, count)
 	if len(tx.watched) > 0 {
 		r.name = tx.watched[0]
 	}

@@ -132,16 +132,23 @@ func plainInteger(number string) string {
 }
 
 func hasManyDigits(text []byte) bool {
-	digits := 0
-	for _, b := range text {
-		if digits++; b < '0' || b > '9' {
-			digits = 0
-		} else if digits > exactDigitsMax {
+	// Each run that is long enough includes one of the bytes at which this loop stops.
+	for at := exactDigitsMax; at < len(text); at += exactDigitsMax + 1 {
+		start, end := at, at
+		for end < len(text) && isDigit(text[end]) && end-start <= exactDigitsMax {
+			end++
+		}
+		for start > 0 && isDigit(text[start-1]) && end-start <= exactDigitsMax {
+			start--
+		}
+		if end-start > exactDigitsMax {
 			return true
 		}
 	}
 	return false
 }
+
+func isDigit(b byte) bool { return '0' <= b && b <= '9' }
 
 func hasInfiniteFloat(text []byte) (isFound bool) {
 	replaceNumbers(text, func(number string) string {

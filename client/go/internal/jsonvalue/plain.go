@@ -31,8 +31,8 @@ func isPlain(value reflect.Value, isInAny bool) bool {
 		_, offsetSeconds := value.Interface().(time.Time).Zone()
 		return offsetSeconds%60 == 0
 	}
-	form := formOf(t)
-	if !form.isPlain {
+	// A predeclared type has no methods, and looking it up would be most of the work.
+	if t != predeclared[t.Kind()] && t.Kind() != reflect.Struct && !formOf(t).isPlain {
 		return false
 	}
 	switch t.Kind() {
@@ -66,9 +66,16 @@ func isPlain(value reflect.Value, isInAny bool) bool {
 		}
 		return true
 	case reflect.Struct:
-		return !isInAny && !slices.ContainsFunc(form.fields, func(i int) bool { return !isPlain(value.Field(i), false) })
+		form := formOf(t)
+		return form.isPlain && !isInAny &&
+			!slices.ContainsFunc(form.fields, func(i int) bool { return !isPlain(value.Field(i), false) })
 	}
 	return t.Kind() == reflect.Bool || value.CanInt() || value.CanUint()
+}
+
+var predeclared = [reflect.UnsafePointer + 1]reflect.Type{
+	reflect.Bool: reflect.TypeFor[bool](), reflect.Int: reflect.TypeFor[int](), reflect.Int64: reflect.TypeFor[int64](),
+	reflect.Float64: reflect.TypeFor[float64](), reflect.String: reflect.TypeFor[string](),
 }
 
 var nullableKinds = []reflect.Kind{reflect.Pointer, reflect.Interface, reflect.Slice, reflect.Map}

@@ -44,6 +44,9 @@ type Request struct {
 	Words       []string
 }
 
+// OverheadMax returns the most bytes that the frame has beside its words.
+func (r *Request) OverheadMax() int { return headerBytes + 3*8 + 1 + 4 + 4*len(r.Words) }
+
 // Append appends the frame to out.
 func (r *Request) Append(out []byte) []byte {
 	start := len(out)
