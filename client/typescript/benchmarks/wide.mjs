@@ -104,7 +104,7 @@ function liveMessages(channel, body) {
 }
 
 /** The peer has no worker: it sends the four requests of a job in a row, and checks what it reads. */
-function tasks(topic, { lines, schema }) {
+function tasks(topic, { title, lines, schema }) {
   const line = (index) => ({ sku: `sku-${index}`, count: index, price: index + 0.5, note: null });
   const order = { id: "order-1", lines: times(lines, line) };
   const task = defineTask(topic, { keep: KEEP_MS, body: schema, result: schema });
@@ -119,11 +119,18 @@ function tasks(topic, { lines, schema }) {
     return read(await redis.get(queue + id));
   };
   const ours = async () => (await q.task(task).submit(order)).result();
-  return [[schema ? "typed task" : "untyped task", ours, peer, order]];
+  return [[title, ours, peer, schema?.parse(order) ?? order]];
 }
 
 const Line = z.object({ sku: z.string(), count: z.int(), price: z.number(), note: z.string().nullable() });
 const Order = z.object({ id: z.string(), lines: z.array(Line) });
+const OrderWithDefaults = Order.extend({
+  lines: z.array(Line.extend({ unit: z.string().default("piece") })),
+});
+const orders = (title, schema) => ({
+  "2 lines": { title, schema, lines: 2 },
+  "2,000 lines": { title, schema, lines: 2000 },
+});
 const FAMILIES = [
   [values, { "100 B": SMALL, "1 MB": LARGE, "1 MB of bytes": Buffer.from(LARGE) }],
   [counters, { "one key": 1 }],
@@ -131,8 +138,9 @@ const FAMILIES = [
   [hashes, { "10 fields": 10, "10,000 fields": 10_000 }],
   [messages, { "100 B": [SMALL], "1 MB": [LARGE], "1,000 messages": times(1000, () => SMALL) }],
   [liveMessages, { "100 B": SMALL, "1 MB": LARGE }],
-  [tasks, { "2 lines": { lines: 2, schema: Order }, "2,000 lines": { lines: 2000, schema: Order } }],
-  [tasks, { "2 lines": { lines: 2 }, "2,000 lines": { lines: 2000 } }],
+  [tasks, orders("typed task", Order)],
+  [tasks, orders("task with defaults", OrderWithDefaults)],
+  [tasks, orders("untyped task")],
 ];
 
 /** Returns the CPU time for one call of each side, in µs. */

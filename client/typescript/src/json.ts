@@ -13,6 +13,12 @@ const SOURCE_JSON = JSON as unknown as {
   parse(text: string, revive: (name: string, item: unknown, context: { source: string }) => unknown): unknown;
 };
 
+/** An assignment to `__proto__` would change the prototype instead. */
+export function addField<T>(fields: Record<string, T>, name: string, value: T): void {
+  if (name !== "__proto__") fields[name] = value;
+  else Object.defineProperty(fields, name, { value, enumerable: true, writable: true, configurable: true });
+}
+
 /** Only such a text is written or read differently with `isExact`. */
 export function mayHaveLargeNumber(json: string): boolean {
   return MAY_HAVE_LARGE_NUMBER.test(json);

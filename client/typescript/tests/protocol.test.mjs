@@ -27,7 +27,10 @@ function expected(vector) {
 function readAll(bytes, step) {
   const [reader, found] = [new frames.FrameReader(), []];
   for (let at = 0; at < bytes.length; at += step) {
-    reader.push(Buffer.from(bytes.subarray(at, at + step)));
+    const part = Buffer.from(bytes.subarray(at, at + step));
+    reader.push(part);
+    // A socket reuses its buffer.
+    part.fill(0xff);
     for (let frame; (frame = reader.next());) found.push(frame);
   }
   return found;

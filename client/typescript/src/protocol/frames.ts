@@ -2,6 +2,7 @@
 
 import { crc32 } from "node:zlib";
 import { refusal, type RefusedError, refusalWith } from "../errors.js";
+import { addField } from "../json.js";
 import { nameText } from "../text.js";
 import { DELIVERY_FIELDS, type EncodedName, NAMES, SALT } from "./delivery-names.js";
 
@@ -255,9 +256,7 @@ export class FrameReader {
       }
       const field = (this.#reply(depth + 1) ?? malformed()) as Word;
       const name = Buffer.isBuffer(field) ? nameText(field) : String(field);
-      const value = this.#reply(depth + 1);
-      if (name !== "__proto__") map[name] = value;
-      else Object.defineProperty(map, name, { value, enumerable: true, writable: true, configurable: true });
+      addField(map, name, this.#reply(depth + 1));
     }
     return map;
   }

@@ -4,6 +4,8 @@
 // gives the same output without it, and also with nonsense in its place. The second test keeps a field
 // whose value equals its default, which a later deploy could change.
 
+import { addField } from "../json.js";
+
 // Each try validates the whole value twice.
 const TRIES_MAX = 256;
 const NONSENSE = "\0 no value";
@@ -62,11 +64,17 @@ function mapUnmatched(
   if (typeof value !== "object" || value === null) return value;
   const read = (typeof output === "object" && output !== null ? output : {}) as Fields;
   if (Array.isArray(value)) return value.map((item, at) => mapUnmatched(item, read[at], path, replace));
-  const fields = Object.entries(value).map(([name, field]): [string, unknown] => {
-    const at = path + JSON.stringify(name);
+  const fields: Fields = {};
+  for (const name of Object.keys(value)) {
+    let field = (value as Fields)[name];
     const isMatched = Object.hasOwn(read, name) && read[name] !== undefined;
-    const inner = (): unknown => mapUnmatched(field, isMatched ? read[name] : undefined, at, replace);
-    return [name, isMatched ? inner() : replace(at, inner)];
-  });
-  return Object.fromEntries(fields.filter(([, field]) => field !== undefined));
+    // Most fields need no path.
+    if (!isMatched || typeof field === "object") {
+      const [whole, at] = [field, path + JSON.stringify(name)];
+      const inner = (): unknown => mapUnmatched(whole, isMatched ? read[name] : undefined, at, replace);
+      field = isMatched ? inner() : replace(at, inner);
+    }
+    if (field !== undefined) addField<unknown>(fields, name, field);
+  }
+  return fields;
 }

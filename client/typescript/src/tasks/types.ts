@@ -3,7 +3,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { isMadeOf, isSafeScalar } from "../json-changes.js";
-import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
+import { addField, fromJson, mayHaveLargeNumber, toJson } from "../json.js";
 import { CheckedJson, PATH_LENGTH_MAX } from "../values.js";
 import { differingPath, findSchemaChange, isPlainDate, isUnchanged } from "./schema-changes.js";
 import { flawOf } from "./schema-flaws.js";
@@ -183,6 +183,7 @@ function pinDefaults(schema: Schema, stored: unknown, output: unknown, what: str
 }
 
 function throughJson(value: unknown): unknown {
+  if (isMadeOf(value, isUsualPart)) return copyJson(value);
   const json = toJson(value, true, true);
   return mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
 }
@@ -196,13 +197,14 @@ function withDefaults(input: unknown, output: unknown, isWanted: FieldFilter, ag
       withDefaults(item, output[index], isWanted, Array.isArray(again) ? again[index] : undefined),
     );
   if (!isRecord(input) || !isRecord(output)) return input;
-  const fields = new Map(Object.entries(input));
-  for (const [key, value] of Object.entries(output)) {
+  const fields = { ...input };
+  for (const key of Object.keys(output)) {
+    const value = output[key];
     const second = isRecord(again) ? again[key] : undefined;
-    if (fields.has(key)) fields.set(key, withDefaults(input[key], value, isWanted, second));
-    else if (value !== undefined && isWanted(key, value, second)) fields.set(key, value);
+    if (Object.hasOwn(input, key)) fields[key] = withDefaults(input[key], value, isWanted, second);
+    else if (value !== undefined && isWanted(key, value, second)) addField(fields, key, value);
   }
-  return Object.fromEntries(fields);
+  return fields;
 }
 
 function isRecord(value: unknown): value is Record<string, unknown> {
