@@ -19,8 +19,6 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, NamedTuple
 
 import pydantic
-import redis
-import redis.asyncio
 import servers  # noqa: F401
 
 import quorate
@@ -260,10 +258,11 @@ async def run(families: Families, wanted: str) -> None:
 
 async def main(address: str, wanted: str) -> None:
     """Runs the rows with both pairs of clients."""
+    redis, async_redis = map(importlib.import_module, ("redis", "redis.asyncio"))
     url, peer_url = f"quorate://{address}", f"redis://{address}?protocol=3"
     with quorate.connect(url) as ours, redis.from_url(peer_url) as peer:
         await run(Families(ours, peer), wanted)
-    async with quorate.AsyncClient(url) as async_ours, redis.asyncio.from_url(peer_url) as async_peer:
+    async with quorate.AsyncClient(url) as async_ours, async_redis.from_url(peer_url) as async_peer:
         await run(Families(async_ours, async_peer), wanted)
 
 

@@ -257,7 +257,8 @@ class AsyncClient:
 
     async def set_many(self, values: Mapping[AnyStr, Value]) -> None:
         """Writes keys, atomically within each shard."""
-        if words := pair_words("values", values):
+        words: list[bytes] = pair_words("values", values)
+        if words:
             await self._call([b"MSET", *words])
 
     async def delete(self, *keys: Name) -> int:
@@ -343,7 +344,7 @@ class AsyncClient:
 
         A hash has at most 8 MiB, and one call writes at most 16,384 fields.
         """
-        words = pair_words("fields", fields)
+        words: list[bytes] = pair_words("fields", fields)
         return int(await self._call([b"HSET", word(key), *words])) if words else 0
 
     async def delete_fields(self, key: Name, *fields: Name) -> int:

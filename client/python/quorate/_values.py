@@ -93,15 +93,19 @@ def _is_plain(container: object) -> bool:
         kinds = set(map(type, level))
         if not kinds <= _PLAIN_TYPES:
             return False
-        texts, lists, dicts = (
-            [] if kind not in kinds else level if len(kinds) == 1 else [x for x in level if type(x) is kind]
-            for kind in (str, list, dict)
-        )
+        texts, lists, dicts = (_of_type(kind, level, kinds) for kind in (str, list, dict))
         keys = list(chain.from_iterable(dicts))
         if not set(map(type, keys)) <= {str} or _is_split("".join(keys)) or _is_split("".join(texts)):
             return False
         level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
     return True
+
+
+def _of_type(kind: type, items: list[Any], kinds: set[type]) -> list[Any]:
+    """`kinds` has the types of all items."""
+    if kind not in kinds:
+        return []
+    return items if len(kinds) == 1 else [item for item in items if type(item) is kind]
 
 
 def _is_split(text: str) -> bool:

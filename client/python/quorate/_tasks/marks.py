@@ -72,7 +72,7 @@ def _models(whole: object, whole_document: object) -> Iterator[tuple[Any, dict[s
     layouts: dict[tuple[object, ...], _Layout] = {}
     pending: list[tuple[Any, Any]] = [(whole, whole_document)] if type(whole_document) in _CONTAINERS else []
     for value, document in pending:
-        kind = type(value)
+        kind: Any = type(value)
         aliases = _aliases_of(kind)
         # Only a short cut, for a model that has nothing but its fields.
         if (
