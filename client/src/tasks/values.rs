@@ -29,10 +29,10 @@ pub(super) fn has_stable_json<T: Serialize + DeserializeOwned>(json: &[u8]) -> b
 
 /// Returns the stored form of a value.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
-    let stored = encode_plain(value)?;
+    let (stored, options) = write(value)?;
     let read_back: T =
         decode(&stored).map_err(|error| format!("it cannot be read back from its JSON: {error}"))?;
-    if has_null(&stored) && count_options(&read_back)? < count_options(value)? {
+    if options > 0 && count_options(&read_back)? < options {
         return Err("it has a `Some` whose JSON is null, which would come back as `None`; use an enum".into());
     }
     Ok(stored)
@@ -40,14 +40,22 @@ pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes
 
 /// Like `encode`, for progress and signals, whose readers choose the type.
 pub(super) fn encode_plain<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
+    Ok(write(value)?.0)
+}
+
+/// Returns the stored form, and how many `Some` the value has. Without a null, none can get lost,
+/// and the count is 0.
+fn write<T: Serialize + ?Sized>(value: &T) -> Result<(Bytes, usize), String> {
     let mut stored = Vec::with_capacity(128);
     stored.extend(PREFIX);
-    let mut writer = serde_json::Serializer::new(&mut stored);
-    serde_path_to_error::serialize(value, &mut writer).map_err(|error| error.to_string())?;
-    if has_null(&stored) {
-        count_options(value)?;
+    if serde_json::to_writer(&mut stored, value).is_err() {
+        // Tracking the path takes time for each field, so only the second pass does it.
+        stored.truncate(PREFIX.len());
+        let mut writer = serde_json::Serializer::new(&mut stored);
+        serde_path_to_error::serialize(value, &mut writer).map_err(|error| error.to_string())?;
     }
-    Ok(stored.into())
+    let options = if has_null(&stored) { count_options(value)? } else { 0 };
+    Ok((stored.into(), options))
 }
 
 fn has_null(json: &[u8]) -> bool {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use quorate_protocol::frame::Frame;
+use quorate_protocol::frame::{Frame, announced_bytes};
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Stream, Target};
@@ -41,6 +41,9 @@ use crate::error::Error;
 
 /// The free space of the read buffer before each read, in bytes.
 const READ_BUFFER_BYTES: usize = 16 << 10;
+/// After this time without a large write, the next small one shrinks the write buffer. On an idle
+/// connection, that is a PING.
+const LARGE_BUFFER_KEPT_FOR: Duration = Duration::from_millis(200);
 /// The pause before a reconnect if the node closed the connection because its memory was full. The
 /// node frees memory by closing connections that have used too much of it for 10 s. The client
 /// sends a request at most 8 times, each time on a new connection. With this pause, the 8 attempts
@@ -205,7 +208,8 @@ impl<'a> Connection<'a> {
             {
                 return Ok(leader);
             }
-            buffer.reserve(READ_BUFFER_BYTES);
+            // Otherwise a large frame would be copied each time that the buffer grows.
+            buffer.reserve(announced_bytes(&buffer).saturating_sub(buffer.len()) + READ_BUFFER_BYTES);
             if read.read_buf(&mut buffer).await? == 0 {
                 return Err(io::Error::other("the node closed the connection").into());
             }
@@ -238,9 +242,16 @@ impl<'a> Connection<'a> {
 
     async fn write_requests(&self, mut write: WriteHalf<&mut Stream>) -> io::Error {
         let (mut out, mut last_write) = (Vec::new(), wall_time());
+        let mut last_large_write = last_write;
         loop {
+            // A large request that follows soon would have to get its pages from the system again.
+            if out.len() > READ_BUFFER_BYTES {
+                last_large_write = last_write;
+            }
             out.clear();
-            out.shrink_to(READ_BUFFER_BYTES);
+            if !last_write.duration_since(last_large_write).is_ok_and(|age| age < LARGE_BUFFER_KEPT_FOR) {
+                out.shrink_to(READ_BUFFER_BYTES);
+            }
             self.multiplexer.next_frames(&mut out, &mut last_write).await;
             if let Err(error) = write.write_all(&out).await {
                 return error;

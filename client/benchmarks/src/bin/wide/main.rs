@@ -110,6 +110,7 @@ impl Family<'_> {
 
 impl Total {
     /// Returns the last result.
+    #[expect(clippy::disallowed_methods, reason = "this time only ends a turn")]
     async fn add_turn<T>(&mut self, call: &mut impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let (cpu, until) = (ProcessTime::now(), Instant::now() + TURN);
         loop {
