@@ -32,6 +32,10 @@ fn a_node_starts_with_the_settings_of_its_restore() {
     }
     let named = format!("node-id = 7\ndata-dir = 'seven'\ninitial-cluster = '7=127.0.0.1:{peer}'");
     assert!(restore(&named, " --data-dir other").out.contains("other is node 7 "));
+    fs::create_dir(scratch.path().join("elsewhere")).unwrap();
+    let mut elsewhere = server("restore ../backup --config ../node.toml");
+    let refused = run(elsewhere.current_dir(scratch.path().join("elsewhere")), "");
+    assert!(refused.code == Some(2) && refused.err.contains("--data-dir"), "{refused:?}");
     for (settings, result) in [("", "quorate-data is node 1 "), (&named, "seven is node 7 ")] {
         let output = restore(settings, "");
         assert!(output.out.contains(result), "{output:?}");
