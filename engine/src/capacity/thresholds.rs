@@ -30,7 +30,8 @@ pub(super) struct UsableParts {
     pub disk: i64,
 }
 
-/// The closer a command brings a job to its end, the more it may use.
+/// The closer a command brings a job to its end, the more it may use. The other favored jobs may
+/// fill their share and then wait, so a job surely ends only if the rest of the oldest's suffices.
 pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
     match share {
         ReserveShare::None => UsableParts { memory: 0, disk: 0 },
@@ -39,7 +40,7 @@ pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
         ReserveShare::BegunJob => UsableParts { memory: 6, disk: 12 },
         ReserveShare::DeliveredJob => UsableParts { memory: 7, disk: 14 },
         ReserveShare::Result => UsableParts { memory: 8, disk: 16 },
-        ReserveShare::FavoredJob => UsableParts { memory: 10, disk: 20 },
+        ReserveShare::FavoredJob => UsableParts { memory: 9, disk: 20 },
         ReserveShare::OldestJob => UsableParts { memory: 12, disk: 24 },
         ReserveShare::Bystander => UsableParts { memory: 16, disk: 28 },
         // A released lock returns its memory, but not the disk space of its entries.

@@ -9,7 +9,8 @@ use crate::parts::programs::Host;
 use crate::progress::client::Client;
 
 pub(super) const CAPACITY_BYTES: u64 = 384 << 10;
-/// Less than the eighth of the reserve that only the oldest job of a shard may use.
+/// Without its first step, this is less than the 3/32 of the reserve that only the oldest job of a
+/// shard may use.
 const FLOW_MAX_BYTES: u64 = 14 << 10;
 /// The memory of the rows of an action, or of a child, without a value.
 const ACTION_BYTES: u64 = 700;
