@@ -12,7 +12,7 @@ import (
 // TaskOptions are the options of [DefineTask].
 type TaskOptions struct {
 	// Keep is required, and at most 400 days. For this long after the end of a job, its Name refuses
-	// duplicates. Its history and its result stay as long, unless the cluster lacks room.
+	// duplicates. Its history and its result stay as long.
 	Keep time.Duration
 	// NoHistory keeps no bodies and steps of finished jobs. Results then stay in memory for Keep.
 	NoHistory bool

@@ -51,7 +51,7 @@ class Task(Generic[Body, Result, Inbox]):
     `quorate[pydantic]`. `Any` means plain JSON. `message` is for the inbox of a job.
 
     For the time `keep` after the end of a job, its name refuses duplicates. Its history and its
-    result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
+    result stay as long. Without `history`, no bodies are kept.
 
     All fields of a Pydantic model are stored, and unset ones arrive as unset, as a partial update
     needs. `exclude_unset=True` leaves these out of the JSON, and with False they arrive as set.
