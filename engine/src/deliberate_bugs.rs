@@ -720,6 +720,12 @@ bugs! {
     BucketEmptiesEarly,
     /// A leader refuses a repeated RATELIMIT without looking for its stored reply.
     RepeatedCallRefused,
+    /// A repeated write that changes nothing is answered without a log entry.
+    RepeatedWriteUnlogged,
+    /// A write is answered without a log entry before the earlier ones of its connection.
+    UnloggedWriteOvertakes,
+    /// A node repeats a write that is not in the log, although a later one of its pipeline is.
+    PassedWriteResent,
     /// A write wakes no GETPREFIX that waits.
     PrefixWakesNoReader,
     /// The changes of a prefix lack the deleted keys.

@@ -227,6 +227,9 @@ pub enum LevelChange {
     HashPages,
     /// `Op::Stored` leaves out the fields of a large hash, and `Op::StoredFields` returns them.
     HashFieldsSelected,
+    /// Nodes mark the writes that a client may have repeated, so a leader can answer the others
+    /// without a log entry if they change nothing.
+    UnchangedWritesUnlogged,
 }
 
 impl LevelChange {
@@ -316,6 +319,7 @@ impl LevelChange {
             | Self::HashFieldsUnlimited
             | Self::HashPages
             | Self::HashFieldsSelected
+            | Self::UnchangedWritesUnlogged
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

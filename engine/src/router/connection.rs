@@ -31,11 +31,12 @@ use quorate_protocol::op::Group;
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
+use super::adopted_session::AdoptedSession;
 use super::connection_shards::ShardUsage;
 use super::context::Context;
 use super::id_runs::IdRuns;
 use super::order::Order;
-use super::pending_request::{Kind, Part, Parts, PendingRequest, session_not_adopted};
+use super::pending_request::{Access, Kind, Part, Parts, PendingRequest, session_not_adopted};
 use super::write_windows::WindowShare;
 use crate::collections::deque_map::DequeMap;
 use crate::effect::{Request, RequestKind};
@@ -70,7 +71,7 @@ pub(super) struct Connection {
     order: Order,
     window: WindowShare,
     /// The client sessions that this connection has opened or resumed: at most one for each shard.
-    clients: Vec<ClientId>,
+    clients: Vec<AdoptedSession>,
     user: Option<String>,
 }
 
@@ -87,8 +88,8 @@ impl Connection {
         self.requests.contains_key(&request)
     }
 
-    pub(super) fn clients(&self) -> &[ClientId] {
-        &self.clients
+    pub(super) fn clients(&self) -> impl Iterator<Item = ClientId> {
+        self.clients.iter().map(|session| session.id)
     }
 
     /// Returns the node session under which a shard may hold locks or messages for the connection.
@@ -153,6 +154,11 @@ impl Connection {
                 }
                 kind => self.other_request(id, kind, client, ctx),
             };
+            if client.is_some_and(|client| !self.note_first_attempt(client))
+                && request.access == Access::Write
+            {
+                request.parts.iter_mut().for_each(|part| part.attempt = 1);
+            }
             request.after = after;
             request.has_lasting_refusal = known.is_some();
             self.insert(id, request);
@@ -168,6 +174,10 @@ impl Connection {
         ctx.output.expect_run(0);
     }
 
+    fn note_first_attempt(&mut self, ClientSeq { client, seq, .. }: ClientSeq) -> bool {
+        self.clients.iter_mut().find(|it| it.id == client).is_some_and(|session| session.note(seq))
+    }
+
     /// Creates a request that may depend on the connection, or change it.
     fn other_request(
         &mut self,
@@ -178,7 +188,7 @@ impl Connection {
     ) -> PendingRequest {
         let is_release = match kind {
             // RESUME checks the user, so nobody can close the session of another.
-            RequestKind::CloseClient(client) if !self.clients.contains(&client) => {
+            RequestKind::CloseClient(client) if self.clients().all(|it| it != client) => {
                 return PendingRequest::answered(session_not_adopted(Code::Err));
             }
             RequestKind::Refused(shard) => {

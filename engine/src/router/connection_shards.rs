@@ -39,6 +39,8 @@ pub(super) struct ShardUsage {
     /// True if the connection has sent GETV FILL to the shard. Then the shard may wait for a value
     /// from this client, or this client may wait for a value from another client.
     pub(super) may_fill: bool,
+    /// The last request that the shard has accepted, and when it was sent.
+    pub(super) last_accepted: (u64, u64),
     /// The attempts of GETV and LOCKINFO with AFTER that have got no response. The leader may still
     /// hold them.
     pub(super) waiting_reads: u32,
@@ -49,10 +51,21 @@ impl ShardUsage {
         self.reads + self.writes == 0
     }
 
+    pub(super) fn note_accepted(&mut self, id: u64, sent: Sent) {
+        self.last_accepted = self.last_accepted.max((id, sent.at_us));
+    }
+
+    /// Returns true if the shard has accepted a request that was sent behind this one.
+    pub(super) fn is_passed(&self, id: u64, sent: Sent) -> bool {
+        id < self.last_accepted.0 && sent.at_us <= self.last_accepted.1
+    }
+
     pub(super) fn unanswered_mut(&mut self, is_logged: bool) -> &mut u32 {
         if is_logged { &mut self.writes } else { &mut self.reads }
     }
 }
+
+use super::pending_request::Sent;
 
 /// The shards to which a connection has sent requests, sorted by shard. To save memory, the list
 /// has no spare capacity: there can be many idle connections, and most of them use only one or two

@@ -5,6 +5,7 @@
 //! output with `take_forwards` and `take_effects`.
 //! `connection.rs` and `order.rs` state the guarantees.
 
+mod adopted_session;
 mod arrived_pushes;
 mod connected_clients;
 mod connection;
@@ -301,7 +302,7 @@ impl Router {
         self.arrived.forget(conn_number);
         let Some(conn) = self.connections.remove(&conn_number) else { return Vec::new() };
         for client in conn.clients() {
-            self.clients(client.shard()).replace(Some(*client), None);
+            self.clients(client.shard()).replace(Some(client), None);
         }
         conn.close(&mut self.ctx)
     }

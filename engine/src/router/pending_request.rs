@@ -90,7 +90,7 @@ pub(super) struct Part {
     pub(super) shard: ShardId,
     pub(super) work: SharedWork,
     /// A refusal by the leader repeats this number. So a late refusal of an earlier attempt is
-    /// recognized and ignored.
+    /// recognized and ignored. The attempts that the client itself may have made count as one.
     pub(super) attempt: u32,
     /// True if the part was sent before and got no response, so that it may have taken effect
     /// already. If it is refused now, the client must not be promised that it had no effect.

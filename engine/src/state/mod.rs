@@ -43,6 +43,7 @@ pub mod timeline;
 mod transaction;
 #[cfg(test)]
 mod transcript;
+mod unchanged;
 mod usage;
 pub mod users;
 mod withdrawal;

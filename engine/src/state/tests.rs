@@ -49,6 +49,13 @@ fn three_nodes() -> State {
     State::new(ShardId(0), &meta)
 }
 
+pub(super) fn state_with_session() -> (State, SessionId) {
+    let mut state = three_nodes();
+    let Reply::Int(session) = open(&mut state, 0, 1, 1, FeatureLevel::NEWEST.0) else { panic!("no session") };
+    state.begin_entry(FeatureLevel::NEWEST);
+    (state, SessionId(session.unsigned_abs()))
+}
+
 fn members(state: &mut State) -> &mut Membership {
     state.membership_mut().expect("shard 0 has the membership")
 }

@@ -246,6 +246,9 @@ impl Plan {
             | Bug::PrefixWakesNoReader
             | Bug::BucketEmptiesEarly
             | Bug::RepeatedCallRefused
+            | Bug::RepeatedWriteUnlogged
+            | Bug::PassedWriteResent
+            | Bug::UnloggedWriteOvertakes
             | Bug::JobKeyEndsWithDeath
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever

@@ -10,8 +10,8 @@ use crate::scenarios::{
     endless_workflow, failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job,
     handovers, inbox, job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters,
     paced_snapshots, prefixes, rate_limits, reopened_receive, returning_node, sentinels, slewed_clocks,
-    slow_disks, small_learner, small_replica, spread, steady_locks, tenant_names, unreached_nodes,
-    unread_messages,
+    slow_disks, small_learner, small_replica, spread, steady_locks, tenant_names, unlogged_writes,
+    unreached_nodes, unread_messages,
 };
 
 /// What must find a bug, and must pass without it.
@@ -218,6 +218,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::PrefixOmitsDeletions => Property(prefixes::VIEWS),
         Bug::PrefixWakesNoReader => Property(prefixes::PRESENT),
         Bug::BucketEmptiesEarly | Bug::RepeatedCallRefused => Property(rate_limits::PROPERTY),
+        Bug::RepeatedWriteUnlogged | Bug::PassedWriteResent | Bug::UnloggedWriteOvertakes => {
+            Property(unlogged_writes::PROPERTY)
+        }
         Bug::FlushTakesResults => Property(library_keys::PROPERTY),
         Bug::CacheLeaseIgnoresSlew => Property(slewed_clocks::FOLLOWER),
         Bug::ExpiryIgnoresSlew => Property(slewed_clocks::EXPIRY),

@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 
 use quorate_protocol::cache::CacheClaim;
-use quorate_protocol::id::{ClientId, ClientSeq};
+use quorate_protocol::id::ClientSeq;
 use quorate_protocol::limits::CLIENT_WINDOW;
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::Op;
@@ -13,6 +13,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::{Connection, NODE_CONNECTION};
 use crate::deliberate_bugs::Bug;
+use crate::router::adopted_session::AdoptedSession;
 use crate::router::context::Context;
 use crate::router::order::{Order, UnsentJobs};
 use crate::router::pending_request::{
@@ -201,8 +202,8 @@ fn check_cluster(request: &mut PendingRequest, ctx: &mut Context) -> Result<Opti
 }
 
 /// Returns an error if a request does not fit the client session that it names.
-fn session_misuse(client: ClientSeq, request: &PendingRequest, adopted: &[ClientId]) -> Option<Reply> {
-    if !adopted.contains(&client.client) {
+fn session_misuse(client: ClientSeq, request: &PendingRequest, adopted: &[AdoptedSession]) -> Option<Reply> {
+    if adopted.iter().all(|session| session.id != client.client) {
         return Some(session_not_adopted(Code::InDoubt));
     }
     let home = client.client.shard();

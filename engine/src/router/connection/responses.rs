@@ -19,6 +19,7 @@ use super::Connection;
 use super::prefixes::align_parts;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::Effect;
+use crate::router::adopted_session::AdoptedSession;
 use crate::router::context::Context;
 use crate::router::granted_reply::{fill_cache, fill_cache_with_batch};
 use crate::router::pending_request::{
@@ -78,6 +79,8 @@ impl Connection {
         part.state = match reply {
             // This may be the reply to an earlier page.
             _ if is_former_attempt && matches!(request.kind, Kind::Keys(_)) => return,
+            // This reply has no log entry, so the later attempt may still take effect.
+            _ if is_former_attempt && request.access == Access::Write => return,
             // An earlier read may have got a newer value in its second attempt.
             Some(_) if is_former_attempt && is_ordered && request.access != Access::Write && !is_blocking => {
                 usage.replied_at_us = now;
@@ -101,6 +104,9 @@ impl Connection {
         // The leader refuses all further requests of the connection until the epoch is higher. It
         // does so on unordered connections too.
         usage.rejection_epoch += u64::from(refuses_later);
+        if !is_refusal {
+            usage.note_accepted(id, sent);
+        }
         usage.waiting_reads -= u32::from(part.work.is_waiting_read());
         if is_progress {
             usage.replied_at_us = now;
@@ -134,10 +140,11 @@ impl Connection {
     }
 
     fn receive_wait(&mut self, now: u64, id: u64, shard: ShardId, ctx: &mut Context) {
-        let Some((part, _)) = self.sent_part(id, shard) else { return };
+        let Some((part, sent)) = self.sent_part(id, shard) else { return };
         if part.wait.is_none() {
             // A read that waits is not in the log.
             part.wait = (!part.work.is_read()).then_some(ShardWait::Confirmed);
+            self.order.shards.get_or_insert(shard).note_accepted(id, sent);
             self.send_cancel(now, id, ctx);
         }
         if self.order.is_blocking(id) {
@@ -247,8 +254,10 @@ impl Connection {
             (Kind::FindClientSession(_), _) | (Kind::ResumeClientSession(_), Reply::Nil) => {
                 Some(session_ended())
             }
-            (Kind::ResumeClientSession(client), _) => Some(self.adopt_client(Reply::int(client.0), ctx)),
-            (Kind::OpenClientSession, reply) => Some(match self.adopt_client(reply, ctx) {
+            (Kind::ResumeClientSession(client), _) => {
+                Some(self.adopt_client(Reply::int(client.0), true, ctx))
+            }
+            (Kind::OpenClientSession, reply) => Some(match self.adopt_client(reply, false, ctx) {
                 id @ Reply::Int(_) => Reply::Array([id, Reply::int(ctx.shard_count.into())].into()),
                 refusal => refusal,
             }),
@@ -259,13 +268,13 @@ impl Connection {
     /// Processes the reply to a request that opens or resumes a client session, and returns the
     /// reply for the client. If it contains the ID of a session, attaches this session to the
     /// connection, in place of the connection's former client session in the same shard.
-    fn adopt_client(&mut self, reply: Reply, ctx: &mut Context) -> Reply {
+    fn adopt_client(&mut self, reply: Reply, is_resumed: bool, ctx: &mut Context) -> Reply {
         if let Reply::Int(id) = reply
             && let Ok(new) = u64::try_from(id).map(ClientId)
         {
-            let old = self.clients.iter().copied().find(|other| other.shard() == new.shard());
-            self.clients.retain(|other| Some(*other) != old);
-            self.clients.push(new);
+            let old = self.clients().find(|other| other.shard() == new.shard());
+            self.clients.retain(|other| Some(other.id) != old);
+            self.clients.push(AdoptedSession::new(new, is_resumed));
             if old != Some(new) {
                 ctx.clients(new.shard()).replace(old, Some(new));
             }

@@ -126,7 +126,11 @@ impl Connection {
                     read_again.insert(part.shard);
                 }
                 part.maybe_applied |= cause != Cause::NewerTerm;
+                // It was answered without a log entry. Now it could take effect, and out of order.
+                let is_passed =
+                    is_ordered && usage.is_passed(id, sent) && !ctx.bug.is(Bug::PassedWriteResent);
                 part.state = match request.access {
+                    Access::Write if is_passed => PartState::Done(in_doubt()),
                     _ if may_resend => PartState::Pending,
                     Access::Write => PartState::Done(in_doubt()),
                     Access::Read | Access::LoggedRead => PartState::Done(unanswered_read()),

@@ -6,6 +6,8 @@
 //!            connection                     CloseKeys, Propose ────────────────▶ Proposals
 //! ```
 //!
+//! A write that would change nothing is answered before `Weigh` (`unchanged.rs`).
+//!
 //! Every request of a client passes `Admission::check` once, when it arrives.
 //!
 //! Invariants:
@@ -41,6 +43,7 @@ use super::reads::Reads;
 use super::request::{ConnKey, LeaderConn, Request, Write};
 use super::reservations::Reservations;
 use super::spare_keys::{choose_spare_keys, skip_without_room};
+use super::unchanged::answer_if_unchanged;
 use super::weights;
 use crate::capacity::admission::commands::{fits_on_full_disk, may_open_session};
 use crate::capacity::delivery::failures_max;
@@ -214,6 +217,9 @@ impl Admission {
             self.blocked.block(conn, write, Stage::AwaitScripts);
             return Flow::Blocked;
         }
+        if from == Stage::AwaitScripts && self.answer_if_unchanged(cx, down, &write) {
+            return Flow::Left;
+        }
         if from <= Stage::Weigh
             && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
             && weights::of_write(&write.logged.work, cx.applied, &self.pending_values).0 >= HEAVY_WEIGHT
@@ -249,6 +255,15 @@ impl Admission {
         down.rate_limits.note(cx, down.time_ms, &write, is_alone);
         self.queue_proposal(cx, down, write);
         Flow::Left
+    }
+
+    fn answer_if_unchanged(&mut self, cx: &mut Context<'_>, down: &Downstream<'_>, write: &Write) -> bool {
+        let is_answered =
+            down.is_current && answer_if_unchanged(cx, down.proposals, down.fills, down.time_ms, write);
+        if let Some(op) = write.logged.work.op().filter(|_| is_answered) {
+            self.jobs.note_accepted(cx, op);
+        }
+        is_answered
     }
 
     fn queue_proposal(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, mut write: Write) {

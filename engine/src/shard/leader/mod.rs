@@ -34,6 +34,7 @@ mod spare_keys;
 mod stuck_topic;
 mod time_entries;
 mod transfer;
+mod unchanged;
 mod unreached;
 mod waiting_reads;
 mod weights;

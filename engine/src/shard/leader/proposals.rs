@@ -21,7 +21,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire;
 
 use super::context::Context;
-use super::request::Write;
+use super::request::{ConnKey, Write};
 use super::time_entries::TimeEntries;
 use super::weights::TURN_WEIGHT;
 use crate::capacity::usage::Growth;
@@ -59,6 +59,18 @@ const ENTRY_COMMANDS_MAX: usize = 512;
 const DELAYED_WAIT_MIN_MS: u64 = 1000;
 /// With more LOCKs than this, none is delayed, because each turn would examine them all.
 const DELAYED_LOCKS_MAX: usize = 64;
+
+/// With more commands in progress, `must_precede` does not search them. One more in an entry then
+/// costs little.
+const SEARCHED_COMMANDS_MAX: usize = 1024;
+
+/// The connection whose later writes must follow this command. It is `None` if those of all must,
+/// because a client has left, and the next one expects to get what it held.
+fn ordered_conn(command: &Write) -> Option<ConnKey> {
+    let work = &*command.logged.work;
+    let releases = work.ended_conn().is_some() || matches!(work, Work::CloseClient(_) | Work::Withdraw(_));
+    (!releases).then(|| command.logged.requester.conn.into())
+}
 
 /// The weight of a command if it is heavy, otherwise 0.
 fn heavy_weight(command: &Write) -> usize {
@@ -114,6 +126,8 @@ pub(in crate::shard) struct Proposals {
     heavy_weight: usize,
     /// The number of commands in `in_flight` (proposed but not applied).
     commands: usize,
+    /// `ordered_conn` of each of these commands.
+    conns: VecDeque<Option<ConnKey>>,
     /// The size of all accepted but unapplied commands in bytes.
     bytes: usize,
     /// Bytes by which all accepted but unapplied commands together increase the memory of the keys.
@@ -138,6 +152,7 @@ impl Default for Proposals {
             in_flight: VecDeque::new(),
             heavy_weight: 0,
             commands: 0,
+            conns: VecDeque::new(),
             bytes: 0,
             growth: Growth::default(),
             window: Window::new(WINDOW_BYTES_MIN, 4 * WINDOW_BYTES_MIN, IN_FLIGHT_BYTES_MAX),
@@ -154,6 +169,12 @@ impl Proposals {
     /// Returns the number of commands that are not applied yet.
     pub(super) fn len(&self) -> usize {
         self.commands + self.waiting.len() + self.urgent.len()
+    }
+
+    /// Returns true if a command that is not applied yet may have to precede a new write of `conn`.
+    pub(super) fn must_precede(&self, conn: ConnKey) -> bool {
+        let mut conns = self.conns.iter().copied().chain(self.waiting.iter().map(ordered_conn));
+        self.len() > SEARCHED_COMMANDS_MAX || conns.any(|other| other.is_none_or(|other| other == conn))
     }
 
     /// Returns true if so many commands are in flight that batches matter more than latency.
@@ -325,6 +346,7 @@ impl Proposals {
     fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Write]) {
         for command in commands {
             command.logged.put(&mut entry);
+            self.conns.push_back(ordered_conn(command));
         }
         let (count, bytes) = (commands.len(), entry.len());
         Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
@@ -374,6 +396,7 @@ impl Proposals {
         while self.in_flight.front().is_some_and(|proposal| proposal.index <= index) {
             let Some(proposal) = self.in_flight.pop_front() else { return };
             self.commands -= proposal.commands;
+            self.conns.drain(..self.conns.len().saturating_sub(self.commands));
             self.heavy_weight -= proposal.heavy_weight;
             self.bytes -= proposal.bytes;
             self.growth = self.growth.minus(proposal.growth);

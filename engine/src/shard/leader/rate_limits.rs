@@ -99,7 +99,7 @@ impl RateLimits {
             last.refusals.push((requester, write.attempt, verdict));
             self.refusals += 1;
         } else {
-            cx.output.answer(&requester, Response::Reply(verdict.reply()), None);
+            cx.output.answer_attempt(&requester, write.attempt, Response::Reply(verdict.reply()), None);
         }
         true
     }
@@ -164,8 +164,8 @@ impl RateLimits {
             self.in_sessions.remove(&place);
         }
         self.refusals -= call.refusals.len();
-        for (requester, _, verdict) in call.refusals {
-            output.answer(&requester, Response::Reply(verdict.reply()), None);
+        for (requester, attempt, verdict) in call.refusals {
+            output.answer_attempt(&requester, attempt, Response::Reply(verdict.reply()), None);
         }
         match limiter.forecast {
             _ if limiter.calls.is_empty() => _ = self.limiters.remove(key),

@@ -34,6 +34,7 @@ mod row;
 mod row_map;
 mod scan;
 mod section;
+mod unchanged;
 mod undo;
 mod value;
 mod versions;

@@ -57,7 +57,7 @@ impl Keys {
     }
 
     /// Returns true if a key with this row meets the condition.
-    fn holds(&self, when: &When, row: Option<&Row>) -> bool {
+    pub(super) fn holds(&self, when: &When, row: Option<&Row>) -> bool {
         let is_equal = |value: &Bytes| {
             row.is_some_and(|row| row.value() == value) || self.bug.is(Bug::ValuesNotCompared)
         };

@@ -42,7 +42,7 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::num::NonZeroU64;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::ConnId;
@@ -102,7 +102,8 @@ tables! {
             deferred_grants: Option<BTreeSet<Name>>,
             /// For held locks: an owner whose LOCK was refused since the lock was last granted. If
             /// the lease of the holder expires, then a warning in the log file names this owner.
-            refused: BTreeMap<Name, Owner>,
+            /// A leader also notes the refusals that it does not log.
+            refused: RefCell<BTreeMap<Name, Owner>>,
             /// The locks whose holders the present entry has changed, if the leader needs them.
             changed: Option<BTreeSet<Name>>,
             /// The rows that all searches for deadlocks have read. Tests count work with it.
@@ -245,6 +246,15 @@ impl Locks {
             && (!may_change || standing.counts.waits > 0)
             && standing.own.is_none()
             && self.find_wait(&owner, &name).is_none()
+    }
+
+    /// Returns true if a LOCK without WAIT gets nil because of other owners, and notes the refusal.
+    pub(crate) fn refuse(&self, requester: &Requester, op: &Lock) -> bool {
+        let is_refused = self.must_wait(requester, op, false);
+        if is_refused && !op.standby {
+            self.note_refusal(&Name::from(&op.name), owner_of(op.owner.as_ref(), requester));
+        }
+        is_refused
     }
 
     /// Removes a holder if its lease has expired. Returns true if it has.
@@ -601,14 +611,13 @@ impl Locks {
             .take(EXAMINED_WAITS_MAX)
             .find(|(_, wait)| !wait.standby && wait.owner != *owner);
         let waiting = waiting.map(|(_, wait)| &wait.owner);
-        let refused = self.refused.get(name).filter(|other| *other != owner);
-        if let Some(other) = waiting.or(refused) {
+        let refused = self.refused.borrow_mut().remove(name).filter(|other| other != owner);
+        if let Some(other) = waiting.or(refused.as_ref()) {
             let name = name.escape_ascii();
             out.push(Outcome::Notice(format!(
                 "DEADLOCK DETECTED: lease of {owner} on {name} expired with {other} waiting or refused; released"
             )));
         }
-        self.refused.remove(name);
     }
 
     fn next_token(&mut self) -> u64 {
@@ -638,17 +647,18 @@ impl Locks {
         let token = self.next_token();
         let keeps_earlier = !self.holds.is_empty() && !self.bug.is(Bug::GrantTimesForgotten);
         self.token_times.note(ctx, token, keeps_earlier);
-        self.refused.remove(name);
+        self.refused.get_mut().remove(name);
         self.insert_hold((name.clone(), token), hold, counts);
         token
     }
 
-    fn note_refusal(&mut self, name: &Name, owner: Owner) {
-        if self.refused.len() >= REFUSAL_HINTS_MAX {
-            self.refused.clear();
+    fn note_refusal(&self, name: &Name, owner: Owner) {
+        let mut refused = self.refused.borrow_mut();
+        if refused.len() >= REFUSAL_HINTS_MAX {
+            refused.clear();
         }
         if self.counts(name).holds > 0 {
-            self.refused.insert(name.clone(), owner);
+            refused.insert(name.clone(), owner);
         }
     }
 

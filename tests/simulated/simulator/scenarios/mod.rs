@@ -52,6 +52,7 @@ mod step_waits;
 mod tenant_limits;
 pub(crate) mod tenant_names;
 mod tenant_shares;
+pub(crate) mod unlogged_writes;
 pub(crate) mod unreached_nodes;
 pub(crate) mod unread_messages;
 mod waiting_suspect;
@@ -64,7 +65,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 66] = [
+const PROPERTIES: [(&str, Scenario); 67] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     (late_founder::PROPERTY, late_founder::run),
@@ -131,6 +132,7 @@ const PROPERTIES: [(&str, Scenario); 66] = [
     (prefixes::VIEWS, prefixes::check_views),
     (prefixes::PRESENT, prefixes::reach_present),
     (rate_limits::PROPERTY, rate_limits::run),
+    (unlogged_writes::PROPERTY, unlogged_writes::run),
 ];
 
 #[must_use]

@@ -150,6 +150,11 @@ impl Fills {
         [self.keys.len(), self.waiting]
     }
 
+    /// Returns true if a write of the key would end a fill or revoke a ticket.
+    pub(super) fn knows(&self, key: &Bytes) -> bool {
+        self.keys.contains_key(key) || self.tickets.has(key)
+    }
+
     /// If the read is a GETV FILL for a missing key, responds to it and returns true.
     pub(super) fn take_if_missing(&mut self, read: &Read, turn: &mut Turn<'_>) -> bool {
         let Work::Op(op @ (Op::FillV(FillV { key, ms }) | Op::FillWithTicket(FillV { key, ms }))) =

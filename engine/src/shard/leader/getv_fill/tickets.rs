@@ -73,6 +73,10 @@ impl Tickets {
         self.valid.is_empty()
     }
 
+    pub(super) fn has(&self, key: &Bytes) -> bool {
+        self.valid.contains_key(key)
+    }
+
     pub(super) fn is_valid(&self, key: &Bytes, number: u64) -> bool {
         self.valid.get(key).is_some_and(|ticket| ticket.number == number)
     }
