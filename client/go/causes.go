@@ -38,4 +38,6 @@ const (
 	CauseBadSyntax Cause = "bad_syntax"
 	// Two clients in a row could not compute the value for which GETV FILL has waited.
 	CauseFillFailed Cause = "fill_failed"
+	// The history cannot keep the result of an ACK with ATLEAST, so the result needs its key.
+	CauseResultNotKept Cause = "result_not_kept"
 )

@@ -676,6 +676,8 @@ bugs! {
     ForgetTakesYoungNames,
     /// An event lacks the result that its ACK has asked it to keep.
     EventLosesResult,
+    /// An ACK with ATLEAST takes effect although its event expires earlier.
+    ShortHistoryTakesResult,
     /// A message of an inbox stays unread after its job has received it.
     MessageReceivedTwice,
     /// A job receives the unread messages in the order of their IDs, not of their arrival.

@@ -69,6 +69,8 @@ causes! {
     BadSyntax = "bad_syntax",
     /// Two clients in a row could not compute the value for which GETV FILL has waited.
     FillFailed = "fill_failed",
+    /// The history cannot keep the result of an ACK with ATLEAST, so the result needs its key.
+    ResultNotKept = "result_not_kept",
 }
 
 /// An error has this cause if it has one of the codes, and its text begins with one of the
@@ -111,6 +113,7 @@ pub const RULES: &[Rule] = &[
     (Cause::NoLeader, &[ClusterDown], &["no leader", "shard * has no leader"]),
     (Cause::NodeSessionEnded, &[Err], &["the session of this connection's node has ended"]),
     (Cause::FillFailed, &[Err], &["the value could not be computed"]),
+    (Cause::ResultNotKept, &[Err, ExecAbort], &["the history cannot keep the result"]),
     (Cause::SessionsFull, &[Err, Busy], &["#* client sessions are open"]),
     (
         Cause::BadSyntax,

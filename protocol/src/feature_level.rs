@@ -193,6 +193,8 @@ pub enum LevelChange {
     DowntimeCounted,
     /// The chunks of messages in a backup have zeros in place of deleted messages.
     BackupsBlanked,
+    /// ACK has the option ATLEAST, and QGET with RESULT also finds the result in an event.
+    ResultsStoredOnce,
     /// A transaction that writes is strict if it has a command or an option that Redis lacks.
     OwnTransactionsStrict,
     /// CONTAINS ignores case in all alphabets, the kind and amount of white space, and invisible
@@ -304,6 +306,7 @@ impl LevelChange {
             | Self::KeysUnlimited
             | Self::DowntimeCounted
             | Self::BackupsBlanked
+            | Self::ResultsStoredOnce
             | Self::ShownTextFound
             | Self::PrefixesAndRateLimits
             | Self::SuspectsRunAlone

@@ -7,7 +7,8 @@ use memchr::{memchr, memmem};
 
 use crate::op::{DEAD_LETTERS, tag_of};
 
-const OF_JOBS: [&[u8]; 2] = [b":result:", b":progress:"];
+const RESULT: &[u8] = b":result:";
+const OF_JOBS: [&[u8]; 2] = [RESULT, b":progress:"];
 const SCHEDULE: &[u8] = b":schedule:";
 
 /// The parts of the name of such a key.
@@ -42,6 +43,12 @@ impl<'a> LibraryKey<'a> {
         let of_jobs = [self.base, untagged].into_iter().filter(move |topic| base_of(topic) == self.base);
         of_jobs.map(Vec::from).chain(self.schedule.map(|name| [self.base, b":ticks:", name].concat()))
     }
+}
+
+/// Returns the name of the key for the result of a job.
+#[must_use]
+pub fn result_key(topic: &[u8], first_id: u64) -> Vec<u8> {
+    [&base_of(topic), RESULT, first_id.to_string().as_bytes()].concat()
 }
 
 /// Returns `LibraryKey::base` for the keys of a topic.

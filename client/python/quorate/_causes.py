@@ -20,4 +20,5 @@ Cause: TypeAlias = Literal[
     "node_session_ended",
     "bad_syntax",
     "fill_failed",
+    "result_not_kept",
 ]

@@ -18,4 +18,5 @@ export type Cause =
   | "no_leader"
   | "node_session_ended"
   | "bad_syntax"
-  | "fill_failed";
+  | "fill_failed"
+  | "result_not_kept";

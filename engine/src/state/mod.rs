@@ -53,10 +53,11 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
-use quorate_protocol::op::{Op, WaitingRead};
+use quorate_protocol::op::{GetJob, Op, WaitingRead};
 use quorate_protocol::peer::{HistorySize, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -801,7 +802,7 @@ impl State {
             Op::GetJob(op) => self.queues.view().get_job(cx, self.keys.clock(), op),
             Op::AwaitJob(op) => {
                 let job = self.queues.view().get_job(cx, self.keys.clock(), &op.job);
-                match op.result.clone().map(|key| self.keys.read(&Op::Get(key), time)) {
+                match op.result.as_ref().map(|key| self.read_result(&op.job, key, time)) {
                     Some(error @ Reply::Error(_)) => error,
                     Some(value) if value != Reply::Nil || job.failure().is_none() => {
                         Reply::Array([value, job].into())
@@ -822,6 +823,16 @@ impl State {
             Op::CacheInfo(_) | Op::GetPrefix(_) | key_write!() | other_write!() => {
                 Reply::error(Code::Err, "this is not a read")
             }
+        }
+    }
+
+    /// The value for the option RESULT of QGET.
+    fn read_result(&self, job: &GetJob, key: &Bytes, time: u64) -> Reply {
+        match self.keys.read(&Op::Get(key.clone()), time) {
+            Reply::Nil if self.level.has(LevelChange::ResultsStoredOnce) => {
+                self.queues.view().result_in_event(time, job, key).map_or(Reply::Nil, Reply::Bulk)
+            }
+            value => value,
         }
     }
 

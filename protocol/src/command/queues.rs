@@ -115,15 +115,19 @@ pub(super) fn ack(words: &mut Words<'_>) -> Parsed {
     }
     let (mut ack, mut seen) = (Ack::new(topic, None, ids.iter().map(receipt).collect::<Result<_, _>>()?), 0);
     words.rest = options;
-    while let Some(option) = words.option(&["GROUP", "RESULT", "HISTORY"], &mut seen)? {
+    while let Some(option) = words.option(&["GROUP", "RESULT", "HISTORY", "ATLEAST"], &mut seen)? {
         match option {
             "GROUP" => ack.group = group(words)?,
             "HISTORY" => ack.keeps_result = true,
+            "ATLEAST" => ack.kept_ms = words.count("ATLEAST", u32::MAX)?,
             _ => ack.result.0 = Some(words.value("result")?.into()),
         }
     }
     if ack.keeps_result && (ack.result.is_none() || ack.receipts.len() > 1) {
         return Err(words.syntax("HISTORY needs one message and its RESULT"));
+    }
+    if ack.kept_ms > 0 && !ack.keeps_result {
+        return Err(words.syntax("ATLEAST needs HISTORY"));
     }
     if ack.result.is_some() && !ack.keeps_result && (ack.receipts.len() > 1 || ack.group.is_some()) {
         return Err(words.syntax("RESULT belongs to one message of the default group"));

@@ -233,8 +233,9 @@ const _: () = {
 /// All commands, sorted by name.
 pub static TABLE: &[Spec] = &[
     row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack,
-        "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value | ACK topic id [GROUP g] RESULT value HISTORY",
-        "Acknowledges messages, so they are not redelivered. RESULT returns a child's value to its parent. HISTORY also stores it in the job's event, if it is at most 64 KiB.",
+        "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value | ACK topic id [GROUP g] RESULT value HISTORY [ATLEAST ms]",
+        "Acknowledges messages, so they are not redelivered. RESULT returns a child's value to its parent. HISTORY also stores it in the job's event, if it is at most 64 KiB. \
+        With ATLEAST, the ACK fails unless the event can replace the result key for this time.",
         "the number acknowledged, excluding stale deliveries and missing messages", "O(log n) per id"),
     row!(129 "ACL" -2 WRITE, NONE, Cluster, SoleWriter, users::acl,
         "ACL SETUSER name [rule ...] | DELUSER name [name ...] | GETUSER name | LIST | USERS | WHOAMI | CAT [category] | \
@@ -544,7 +545,7 @@ pub static TABLE: &[Spec] = &[
     row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n] [WAIT ms [RESULT key]]",
         "Describes a job, even a dead letter. MAXBODY truncates the body to n bytes. WAIT waits \
         up to ms until the job is dead or gone. RESULT names a key that a worker sets in its ACK transaction; the first \
-        group to do so also ends the wait.",
+        group to do so also ends the wait. If the job's own result key is missing, its event provides the value.",
         "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, \
         waits_for, and if present tenant, steps, parent, name, worker, published_at, parent_gone, unread; nil if the job is \
         settled, removed or unknown. With RESULT: `[the key's value, this reply]`", "O(groups * log n)"),

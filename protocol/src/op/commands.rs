@@ -49,6 +49,10 @@ const fn isolation_level(has_option: bool) -> FeatureLevel {
     if has_option { LevelChange::SuspectsRunAlone.level() } else { FLOOR }
 }
 
+fn ack_level(op: &Ack) -> FeatureLevel {
+    if op.kept_ms > 0 { LevelChange::ResultsStoredOnce.level() } else { FLOOR }
+}
+
 fn hash_read_level(op: &HashRead) -> FeatureLevel {
     if op.query.page().is_some() { LevelChange::HashPages.level() } else { FLOOR }
 }
@@ -446,7 +450,7 @@ commands! {
         Fetch(op: Fetch) = 17, "FETCH", isolation_level(op.isolates), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
         /// Acknowledges messages.
-        Ack(op: Ack) = 18, "ACK", FLOOR, Takes::Nothing => ack(op);
+        Ack(op: Ack) = 18, "ACK", ack_level(op), Takes::Nothing => ack(op);
         /// Stores a step of a job.
         Step(op: Box<SetEntry>) = 114, "QSTEP", FLOOR, Takes::Nothing =>
             entry(op, BeforeAnswer(&op.topic, &op.receipt));

@@ -184,8 +184,8 @@ wire_struct! {
     }
 }
 
-/// `ACK topic id … [GROUP g] [RESULT value [HISTORY]]`: acknowledges messages, so that they are not
-/// delivered again.
+/// `ACK topic id … [GROUP g] [RESULT value [HISTORY [ATLEAST ms]]]`: acknowledges messages, so that
+/// they are not delivered again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ack {
     /// The topic.
@@ -194,6 +194,8 @@ pub struct Ack {
     pub result: Added<Box<Bytes>>,
     /// `HISTORY`: the event of the message keeps `result`.
     pub keeps_result: bool,
+    /// `ATLEAST`: the ACK fails unless the event will keep `result` for this time; or 0.
+    pub kept_ms: u32,
     /// The consumer group; `None` for the default group.
     pub group: Option<Bytes>,
     /// The messages; 1 to `MANY_MAX`.
@@ -205,18 +207,25 @@ impl Wire for Ack {
         self.topic.put(out);
         self.result.put(out);
         // Without HISTORY, this byte is the one with which an `Option` begins.
-        [self.group.is_some(), self.keeps_result].put(out);
+        [self.group.is_some(), self.keeps_result, self.kept_ms > 0].put(out);
         if let Some(group) = &self.group {
             group.put(out);
+        }
+        if self.kept_ms > 0 {
+            self.kept_ms.put(out);
         }
         self.receipts.put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, result) = Wire::take(input)?;
-        let [has_group, keeps_result] = <[bool; 2]>::take(input)?;
+        let [has_group, keeps_result, has_time] = <[bool; 3]>::take(input)?;
         let group = has_group.then(|| Wire::take(input)).transpose()?;
-        Ok(Self { topic, result, keeps_result, group, receipts: Wire::take(input)? })
+        let kept_ms = if has_time { u32::take(input)? } else { 0 };
+        if has_time && (kept_ms == 0 || !keeps_result) {
+            return Err(Malformed("ATLEAST needs HISTORY and a time"));
+        }
+        Ok(Self { topic, result, keeps_result, kept_ms, group, receipts: Wire::take(input)? })
     }
 }
 
@@ -224,7 +233,7 @@ impl Ack {
     /// An ACK without a result.
     #[must_use]
     pub fn new(topic: impl Into<Bytes>, group: Option<Bytes>, receipts: Vec<Receipt>) -> Self {
-        Self { topic: topic.into(), result: Added(None), keeps_result: false, group, receipts }
+        Self { topic: topic.into(), result: Added(None), keeps_result: false, kept_ms: 0, group, receipts }
     }
 }
 

@@ -371,6 +371,7 @@ impl Plan {
             | Bug::ReopenKeepsDelivery
             | Bug::MigrationLosesName
             | Bug::ForgetTakesYoungNames
+            | Bug::ShortHistoryTakesResult
             | Bug::EventLosesResult => (self.scenarios, self.clients) = (true, 0),
             Bug::NameEndsWithDeath | Bug::ExpiryAddsNoEvent => self.focus_on_deletions(bug),
             Bug::RetryRepeatsFinishedChild | Bug::GrandchildrenOverlooked => {

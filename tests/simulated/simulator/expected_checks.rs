@@ -9,9 +9,9 @@ use crate::scenarios::{
     abandoned_children, cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree,
     endless_workflow, failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job,
     handovers, inbox, job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters,
-    paced_snapshots, prefixes, rate_limits, reopened_receive, returning_node, sentinels, slewed_clocks,
-    slow_disks, small_learner, small_replica, spread, steady_locks, tenant_names, unlogged_writes,
-    unreached_nodes, unread_messages,
+    paced_snapshots, prefixes, rate_limits, reopened_receive, results_in_events, returning_node, sentinels,
+    slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks, tenant_names,
+    unlogged_writes, unreached_nodes, unread_messages,
 };
 
 /// What must find a bug, and must pass without it.
@@ -254,6 +254,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::ReopenIgnoresLaterSteps | Bug::ReopenKeepsDelivery => Property(reopened_receive::PROPERTY),
         Bug::MigrationLosesName => Property(ended_names::UPGRADE),
         Bug::ForgetTakesYoungNames => Property(ended_names::FORGET),
+        Bug::ShortHistoryTakesResult => Property(results_in_events::PROPERTY),
         Bug::EventLosesResult => Property(dated_events::PROPERTY),
         Bug::ColdEntryApplied | Bug::ColdReadAnswered => Property(cold_messages::PROPERTY),
         Bug::UpkeepUnpaced

@@ -52,6 +52,7 @@ transcripts! {
     queues
     rate_limits
     restarts
+    results
     retention
     retry_in_group
     scripts

@@ -39,6 +39,7 @@ pub(crate) mod prefixes;
 mod raised_retention;
 pub(crate) mod rate_limits;
 pub(crate) mod reopened_receive;
+pub(crate) mod results_in_events;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
 pub(crate) mod slewed_clocks;
@@ -65,7 +66,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 67] = [
+const PROPERTIES: [(&str, Scenario); 68] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     (late_founder::PROPERTY, late_founder::run),
@@ -133,6 +134,7 @@ const PROPERTIES: [(&str, Scenario); 67] = [
     (prefixes::PRESENT, prefixes::reach_present),
     (rate_limits::PROPERTY, rate_limits::run),
     (unlogged_writes::PROPERTY, unlogged_writes::run),
+    (results_in_events::PROPERTY, results_in_events::run),
 ];
 
 #[must_use]

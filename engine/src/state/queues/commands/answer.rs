@@ -36,6 +36,9 @@ impl Queues {
             Ok(None) => return push_reply(out, *requester, Reply::Int(0)),
             Ok(Some(group)) => group,
         };
+        if let Err(text) = self.view().check_result_stays(&op) {
+            return push_reply(out, *requester, Reply::error(Code::Err, text));
+        }
         if self.view().unread_work_of_ack(ctx.level, &op) > MULTI_WORK_MAX {
             let text = "nothing was done: these jobs have too many unread messages; name fewer at a time";
             return push_reply(out, *requester, Reply::error(Code::TooBig, text));

@@ -8,6 +8,7 @@
 //! | `descendants.rs` | what the option CHILDREN reaches |
 //! | `dead_letters.rs` | when dead letters end, which of them must stay, and which REDRIVE leaves |
 //! | `events.rs` | what an event keeps of a job, and the room that events need |
+//! | `results.rs` | when an event stands for the result key of its job |
 //! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |
 //! | `read_forecast.rs` | which messages a log entry will read |
@@ -26,6 +27,7 @@ pub(super) mod history_growth;
 pub(super) mod jobs;
 pub(super) mod read_forecast;
 pub(super) mod replies;
+mod results;
 mod topics;
 pub(super) mod usage;
 

@@ -9,12 +9,15 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::{Range, RangeInclusive};
-use quorate_protocol::op::{ListEvents, TimeRange};
+use quorate_protocol::op::{EventOutcome, ListEvents, TimeRange};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::event::Event;
 use crate::collections::packed_rows::{HashIndex, PackedRows};
 use crate::state::queues::types::shard_time;
+
+/// A job may have many failures in other groups. This limits the work to find its success.
+const DONE_SEARCHED_MAX: usize = 64;
 
 /// The hashes are short, so a search must still compare the texts of the events that they select.
 #[derive(Clone, Copy)]
@@ -136,6 +139,13 @@ impl EventIndex {
                 && name.is_none_or(|name| name == summary.name);
             (summary.id, may_match)
         })
+    }
+
+    /// The ID of the newest event that says that a job is done, unless it is older than `since`.
+    pub(crate) fn newest_done(&self, job: u64, since: u64) -> Option<u64> {
+        let events = self.events_of(Some(job), None, 0..u64::MAX).take(DONE_SEARCHED_MAX);
+        let mut recent = events.take_while(|summary| summary.time >= since);
+        recent.find(|summary| summary.outcome == EventOutcome::Done as u64).map(|summary| summary.id)
     }
 
     /// The IDs below `end` of the events in a range of wall time, the newest first.

@@ -69,6 +69,7 @@ impl View<'_> {
                     let key = self.check_delivery(&ack.topic, ack.group.as_ref(), receipt, plan)?;
                     self.plan_removal(&ack.topic, key, plan);
                 }
+                self.check_result_stays(ack)?;
             }
             Op::Fetch(fetch) => {
                 let group = self
