@@ -135,7 +135,7 @@ func TestAResultLiesInItsEventOrKeepsItsKey(t *testing.T) {
 		keyLifetime        time.Duration
 		withoutKey         string
 	}{
-		{size: fitting, keyLifetime: time.Hour},
+		{size: fitting},
 		{size: fitting + 1, keyLifetime: day, withoutKey: "up to 65536 bytes"},
 		{noHistory: true, size: 1, keyLifetime: day, withoutKey: "has expired"},
 		{isPlain: true, size: 1, keyLifetime: time.Hour},
@@ -151,7 +151,11 @@ func TestAResultLiesInItsEventOrKeepsItsKey(t *testing.T) {
 		is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{UntilEmpty: true, ResultsInHistory: c.isPlain}), nil)
 		equal(t, len(must(handle.Result(ctx))), c.size)
 		key := fmt.Sprint(topic, ":result:", handle.ID())
-		equal(t, must(q.TTL(ctx, key)).Round(time.Hour), c.keyLifetime)
+		if c.keyLifetime == 0 {
+			is(t, errOf(q.TTL(ctx, key)), quorate.ErrNotFound)
+		} else {
+			equal(t, must(q.TTL(ctx, key)).Round(time.Hour), c.keyLifetime)
+		}
 		must(q.Delete(ctx, key))
 		if result, err := handle.Result(ctx); c.withoutKey == "" {
 			equal(t, len(must(result, err)), c.size)
@@ -160,6 +164,18 @@ func TestAResultLiesInItsEventOrKeepsItsKey(t *testing.T) {
 		}
 	}
 	equal(t, log.count("too large for the history"), 1)
+}
+
+func TestAResultGetsAKeyIfTheHistoryEndsWhileItsJobRuns(t *testing.T) {
+	q, _ := onSharedNode(t)
+	topic := newTopic(t)
+	task := quorate.DefineTask[int, string](topic, forADay).On(q)
+	handle := must(task.Submit(ctx, 1, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, _ intJob) (string, error) {
+		_, err := q.Do(ctx, "QSET", topic, "HISTORY", "OFF")
+		return "kept", err
+	}, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), "kept")
 }
 
 func TestAnInboxKeepsItsOrderAndItsTimeouts(t *testing.T) {
@@ -387,12 +403,12 @@ func TestAUserWithoutQSETGetsTheCommandForAnAdmin(t *testing.T) {
 	is(t, task.Work(ctx, repeatX, nil), quorate.ErrAuth, command)
 
 	must(ops.Do(ctx, "QSET", "jobs", "DEDUP", day.Milliseconds(), "HISTORY", 9, day.Milliseconds(), "ONEXPIRY", "DEAD"))
-	handle := must(task.Submit(ctx, 1, nil))
+	handle, large := must(task.Submit(ctx, 1, nil)), must(task.Submit(ctx, 70_000, nil))
 	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
-	equal(t, must(handle.Result(ctx)), "x")
-	must(ops.Do(ctx, "DEL", fmt.Sprint("jobs{jobs}:result:", handle.ID())))
+	must(ops.Do(ctx, "DEL", fmt.Sprint("jobs{jobs}:result:", large.ID())))
 	must(ops.Do(ctx, "ACL", "SETUSER", "shop", "-qhistory"))
-	is(t, errOf(handle.Result(ctx)), quorate.ErrAuth, "qhistory")
+	equal(t, must(handle.Result(ctx)), "x")
+	is(t, errOf(large.Result(ctx)), quorate.ErrAuth, "qhistory")
 
 	children := quorate.DefineTask[int, string]("jobs-children", forADay).On(q)
 	is(t, quorate.NewTopic[int](ops, "jobs").Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{day}}), nil)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
@@ -25,6 +26,7 @@ type committer struct {
 	resultsInHistory bool
 	hasBatches       bool
 	batches          commitBatches
+	needsKeys        atomic.Bool // The history of the topic has refused to keep a result.
 	mu               sync.Mutex
 	room             rules.RoomWait
 }
@@ -34,14 +36,19 @@ type committer struct {
 func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool, pending *pendingResult) error {
 	var setCopy []string
 	further := [][]string{c.ackWith(l, result)}
+	isOnlyInEvent := l.fitsEvent(len(result)) && !c.needsKeys.Load()
 	if result != "" && (!c.resultsInHistory || l.hasResult()) {
 		if c.client.target.database != 0 || tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
-		set := []string{"SET", l.key("result"), result, "NX", "PX", decimal(l.keyLifetimeMs(len(result)))}
-		if len(result) <= childKeyBytesMax || !l.isChild() {
+		lifetime := decimal(l.keyLifetimeMs(len(result)))
+		set := []string{"SET", l.key("result"), result, "NX", "PX", lifetime}
+		switch {
+		case isOnlyInEvent:
+			further[0] = append(further[0], "ATLEAST", lifetime)
+		case len(result) <= childKeyBytesMax || !l.isChild():
 			further = append(further, set)
-		} else {
+		default:
 			setCopy = l.boundToJob(set...)
 		}
 		// This also serves stored data: libraries up to 0.5.0 gave the progress of a waiting job 400 days.
@@ -77,6 +84,9 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return l.rejectionForShards(err)
 	case err == ErrConflict:
 		return outcome(rules.Returned, err)
+	case isOnlyInEvent && cause == CauseResultNotKept:
+		c.needsKeys.Store(true)
+		return c.commit(l, tx, result, expiresProgress, pending)
 	// A worker that reports no progress needs no right to that key.
 	case expiresProgress && codeOf(err) == "NOPERM":
 		return c.commit(l, tx, result, false, pending)

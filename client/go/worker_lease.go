@@ -49,10 +49,15 @@ func (l *jobLease) keyLifetimeMs(resultBytes int) int64 {
 	switch {
 	case l.task == nil:
 		return lifetimeMsIn(l.headers)
-	case l.task.hasHistory && resultBytes <= eventResultBytesMax && retentionIn(l.row).history > 0:
+	case l.fitsEvent(resultBytes):
 		return min(l.task.keep, resultTTL).Milliseconds()
 	}
 	return l.task.keep.Milliseconds()
+}
+
+// fitsEvent says whether the event of a task's job can have its result, as far as the delivery shows.
+func (l *jobLease) fitsEvent(resultBytes int) bool {
+	return l.task != nil && l.task.hasHistory && resultBytes <= eventResultBytesMax && retentionIn(l.row).history > 0
 }
 
 // rejectionForShards returns nil unless a commit has names of several shards. No retry could help it.

@@ -133,7 +133,7 @@ class AppTest(TaskTest):
         self.assertEqual(app.tasks, ())
 
     def test_on_outcome_waits_for_the_commit_and_may_call_the_client(self) -> None:
-        proxy = RefusingProxy(self.cluster.nodes[0].port, ":result:", "BUSY", "too many requests")
+        proxy = RefusingProxy(self.cluster.nodes[0].port, "RESULT", "BUSY", "too many requests")
         self.addCleanup(proxy.close)
         started = []
 

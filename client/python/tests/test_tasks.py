@@ -132,9 +132,11 @@ class SetupTest(TaskTest):
         cluster.call("ACL", "SETUSER", "blind", "-qhistory")
         q = self.connect(f"quorates://{login}localhost:{cluster.nodes[0].port}", ca_file=cluster.ca_file)
         handle = q.task(self.task).submit(1)
-        q.task(self.task).worker()(lambda job: 2).run_until_empty()
-        q.delete(result_key(self.name.encode(), handle.id))
-        self.assertRaisesRegex(quorate.AuthError, "qhistory", handle.result, 0)
+        large = q.task(self.task).submit(70_000)
+        q.task(self.task).worker()(lambda job: "x" * job.data).run_until_empty()
+        self.assertEqual(handle.result(0), "x")
+        q.delete(result_key(self.name.encode(), large.id))
+        self.assertRaisesRegex(quorate.AuthError, "qhistory", large.result, 0)
 
     def test_a_worker_on_a_full_node_starts_and_tries_again(self) -> None:
         jobs = self.through(
@@ -149,19 +151,30 @@ class SetupTest(TaskTest):
 
 
 class SafetyTest(TaskTest):
-    def test_the_key_of_a_result_is_short_lived_only_beside_an_event(self) -> None:
+    def test_a_result_has_a_key_unless_its_event_holds_it(self) -> None:
         private = self.declare("private", history=False)
-        for task, size, lifetime in (self.task, 1, 3600), (self.task, 70_000, DAY), (private, 1, DAY):
+        for task, size, lifetime in (self.task, 1, None), (self.task, 70_000, DAY), (private, 1, DAY):
             handle = self.q.task(task).submit(size)
             with self.assertNoLogs("quorate", "WARNING"):
                 self.q.task(task).worker()(lambda job: "x" * job.data).run_until_empty()
-            self.assertAlmostEqual(
-                self.q.ttl(key := result_key(handle.topic, handle.id)), lifetime, delta=PATIENCE
-            )
-            if lifetime < DAY:
-                self.q.delete(key)
+            key = result_key(handle.topic, handle.id)
+            if lifetime:
+                self.assertAlmostEqual(self.q.ttl(key), lifetime, delta=PATIENCE)
+            else:
+                self.assertFalse(self.q.exists(key))
             self.assertEqual(handle.result(0), "x" * size)
         self.assertEqual(list(self.q.history(private.topic)), [])
+
+    def test_a_result_gets_a_key_if_the_history_ends_while_its_job_runs(self) -> None:
+        @self.jobs.worker()
+        def worker(job):
+            self.q.call("QSET", self.name, "HISTORY", "OFF")
+            job.transaction.increment(self.name)
+            return "kept"
+
+        handle = self.jobs.submit(1)
+        worker.run_until_empty()
+        self.assertEqual((handle.result(0), self.q.get(self.name)), ("kept", b"1"))
 
     def test_commits_are_strict_and_values_exact_with_any_client(self) -> None:
         @self.jobs.worker()

@@ -61,8 +61,12 @@ pub(super) fn task_handler(
     handler: TaskHandler,
     cache: Arc<Mutex<EntryCache>>,
 ) -> Handler {
-    let task =
-        Arc::new(TaskContext { setup, progress_warned_at: Mutex::default(), unsent_warning: Once::new() });
+    let task = Arc::new(TaskContext {
+        setup,
+        progress_warned_at: Mutex::default(),
+        unsent_warning: Once::new(),
+        needs_keys: false.into(),
+    });
     Arc::new(move |delivery| {
         let known = cache.lock().take(&(delivery.job.topic.clone(), delivery.job.id));
         let job = JobContext::new(StepStore::new(JobLease::new(delivery, Arc::clone(&task)), known));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(super) struct TaskContext {
     pub(super) setup: Arc<TopicSetup>,
     pub(super) progress_warned_at: Mutex<Option<Instant>>,
     pub(super) unsent_warning: Once,
+    /// True after the history of the topic has refused to keep a result.
+    pub(super) needs_keys: AtomicBool,
 }
 
 pub(super) struct JobLease {
@@ -66,10 +69,15 @@ impl JobLease {
     /// The lifetime of the key with a result or the progress. It is short if an event has the
     /// result.
     pub(super) fn key_lifetime_ms(&self, result_bytes: usize) -> Bytes {
-        let task = &self.task.setup.task;
-        let has_events = task.has_history && self.row.retention.history_ms > 0;
-        let is_in_event = has_events && result_bytes <= EVENT_RESULT_BYTES_MAX;
-        millis(if is_in_event { task.keep.min(RESULT_KEY_LIFETIME) } else { task.keep }).to_string().into()
+        let keep = self.task.setup.task.keep;
+        let lifetime = if self.fits_event(result_bytes) { keep.min(RESULT_KEY_LIFETIME) } else { keep };
+        millis(lifetime).to_string().into()
+    }
+
+    /// Returns whether the event can have the result, as far as the delivery shows.
+    pub(super) fn fits_event(&self, result_bytes: usize) -> bool {
+        let has_events = self.task.setup.task.has_history && self.row.retention.history_ms > 0;
+        has_events && result_bytes <= EVENT_RESULT_BYTES_MAX
     }
 
     /// Returns the option of SET that lets a key last as long as the job.

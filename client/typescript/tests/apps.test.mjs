@@ -103,7 +103,7 @@ nodeTest("the outcome of a pending result waits for its reply", async ({ q, name
     watched.mode = "silent";
   });
   void app.run(await open(watched.url));
-  await poll("a FETCH after the commit", () => /:result:.*FETCH/s.test(watched.sent));
+  await poll("a FETCH after the commit", () => /RESULT.*FETCH/s.test(watched.sent));
   assert.deepEqual(outcomes, []);
   await app.stop({ grace: 0 });
   assert.deepEqual(outcomes, ["JobLostError"]);

@@ -8,8 +8,8 @@ import { nodeTest } from "./support.mjs";
 const JOBS = 6;
 
 /** Runs jobs that end in one turn, after `beforeEnd`. Returns their handles, and their errors. */
-async function runTogether(t, q, worker, name, beforeEnd, handle = (job) => 2 * job.data) {
-  const task = defineTask(name, { keep: 60_000 });
+async function runTogether(t, q, worker, name, beforeEnd, handle = (job) => 2 * job.data, history = true) {
+  const task = defineTask(name, { keep: 60_000, history });
   const handles = [];
   for (let number = 0; number < JOBS; number++) handles.push(await q.task(task).submit(number));
   let end;
@@ -36,14 +36,20 @@ function resultsOf(handles) {
 }
 
 for (const database of [0, 3]) {
-  nodeTest(`results share a commit in database ${database}`, async ({ t, q, name, open, proxy }) => {
-    const via = await proxy();
-    const worker = await open(`${via.url}/${database}`);
-    const { handles, errors } = await runTogether(t, q, worker, name, () => (via.sent = ""));
-    assert.deepEqual([via.sent.match(/EXEC/g).length, errors.filter(Boolean)], [1, []]);
-    assert.deepEqual(await resultsOf(handles), [0, 2, 4, 6, 8, 10]);
-    for (const { id } of handles) assert((await q.ttl(`${name}{${name}}:result:${id}`)) > 30_000);
-  });
+  for (const history of [true, false]) {
+    const place = history ? "events" : "keys";
+    nodeTest(`results in ${place} share a commit in database ${database}`, async (context) => {
+      const { t, q, name, open, proxy } = context;
+      const via = await proxy();
+      const worker = await open(`${via.url}/${database}`);
+      const forgetSent = () => (via.sent = "");
+      const { handles, errors } = await runTogether(t, q, worker, name, forgetSent, undefined, history);
+      assert.deepEqual([via.sent.match(/EXEC/g).length, errors.filter(Boolean)], [1, []]);
+      assert.deepEqual(await resultsOf(handles), [0, 2, 4, 6, 8, 10]);
+      for (const key of handles.map(({ id }) => `${name}{${name}}:result:${id}`))
+        assert(history ? !(await q.exists(key)) : (await q.ttl(key)) > 30_000);
+    });
+  }
 }
 
 nodeTest("a refused commit costs no other job of its batch", async ({ t, q, name, open, proxy }) => {

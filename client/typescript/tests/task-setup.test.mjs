@@ -127,12 +127,12 @@ nodeTest("a user without QSET gets the command to run", async ({ open, warnings 
   await assert.rejects(tasks.submit(1), advice);
   await assert.rejects(tasks.worker(() => {}).run(), advice);
   await ops.configureTopic("{shop}orders", { dedup: keep, history: SET_UP.history, onExpiry: "dead" });
-  const handle = await tasks.submit(1);
-  await tasks.worker((job) => job.data + 1).runUntilEmpty();
-  assert.equal(await handle.result(), 2);
-  await ops.call("DEL", [`{shop}orders:result:${handle.id}`]);
+  const [small, large] = [await tasks.submit(1), await tasks.submit(70_000)];
+  await tasks.worker((job) => "x".repeat(job.data)).runUntilEmpty();
+  await ops.call("DEL", [`{shop}orders:result:${large.id}`]);
   await ops.call("ACL", ["SETUSER", "shop", "-qhistory"]);
-  await assert.rejects(handle.result(), { name: "AuthError", message: /qhistory/ });
+  assert.equal(await small.result(), "x");
+  await assert.rejects(large.result(), { name: "AuthError", message: /qhistory/ });
 
   await ops.call("QDEL", ["{shop}orders"]);
   const [id] = await q.commit(new Transaction().submit(defineTask("{shop}orders", { keep }), 1));

@@ -202,14 +202,26 @@ nodeTest("a result lasts for keep, in its event or in its key", async ({ q, name
     await secret.submit(1),
   ];
   for (const each of [tasks, secret]) await each.worker((job) => "x".repeat(job.data)).runUntilEmpty();
-  assert.deepEqual(await Promise.all(handles.map((handle) => hoursOf(q, handle))), [1, 1, 48, 48]);
-  await q.delete(resultKey(small));
+  assert.deepEqual(await Promise.all(handles.slice(2).map((handle) => hoursOf(q, handle))), [48, 48]);
+  assert.equal(await q.delete(handles.slice(0, 2).map(resultKey)), 0);
   const again = await tasks.submit(2, { name: "small" });
   assert.deepEqual(
     [again.duplicate, await again.result(), (await tasks.findJob("small")).id],
     [true, "x", small.id],
   );
   assert.deepEqual([await handles[3].history(), await tasks.findJob("other"), warnings], [[], null, []]);
+});
+
+nodeTest("results get keys if the history ends while their jobs run", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  const handles = await Promise.all([1, 2, 3].map((number) => tasks.submit(number)));
+  let ending;
+  const handler = async (job) => {
+    await (ending ??= q.call("QSET", [name, "HISTORY", "OFF"]));
+    return job.data;
+  };
+  await tasks.worker(handler, { concurrency: 3 }).runUntilEmpty();
+  assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), [1, 2, 3]);
 });
 
 nodeTest("commits are strict, whatever the client's options", async ({ q, name, stored }) => {

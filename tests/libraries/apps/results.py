@@ -10,7 +10,7 @@ from .stage import Stage
 
 
 class Results(Stage):
-    def delay_commits(self, marker: str = ":result:") -> RefusingProxy:
+    def delay_commits(self, marker: str = "RESULT") -> RefusingProxy:
         """A client repeats a request after BUSY, so its commit stays pending."""
         return self.use_proxy(RefusingProxy, marker, "BUSY", "too many requests")
 

@@ -33,7 +33,7 @@ pub(crate) fn assert_error<T: std::fmt::Debug>(result: Result<T, impl ToString>,
 }
 
 #[tokio::test]
-async fn a_result_comes_from_its_key_and_then_from_the_history() -> Result<()> {
+async fn a_result_has_a_key_unless_its_event_holds_it() -> Result<()> {
     let (_node, client) = start().await;
     let texts = client.task(&TEXTS);
     let small = texts.submit(&3, Submit::default()).await?;
@@ -43,8 +43,8 @@ async fn a_result_comes_from_its_key_and_then_from_the_history() -> Result<()> {
     let ttl = call(&client, &format!("TTL texts{{texts}}:result:{}", large.id())).await?;
     assert!(matches!(ttl, Reply::Int(80_000..)), "{ttl:?}");
 
-    for id in [small.id(), large.id()] {
-        call(&client, &format!("DEL texts{{texts}}:result:{id}")).await?;
+    for (id, keys) in [(small.id(), 0), (large.id(), 1)] {
+        assert_eq!(call(&client, &format!("DEL texts{{texts}}:result:{id}")).await?, Reply::Int(keys));
     }
     assert_eq!(small.result().await?, "xxx");
     assert_eq!(small.info().await?, None);

@@ -100,9 +100,13 @@ async fn a_user_without_rights_learns_what_is_missing() -> Result<()> {
 
     call(&admin, "QSET texts DEDUP 86400000 HISTORY 9 86400000 ONEXPIRY DEAD").await?;
     assert!(texts.submit(&1, Submit::default()).await?.cancel().await?);
-    let job = texts.submit(&1, Submit::default()).await?;
+    let small = texts.submit(&1, Submit::default()).await?;
+    let job = texts.submit(&70_000, Submit::default()).await?;
     work(&shop, &TEXTS).await?;
-    assert_eq!(job.result().await?, "x");
+    assert_eq!(small.result().await?, "x");
+    // A history of nine events cannot replace the key.
+    assert_eq!(call(&admin, &format!("DEL texts{{texts}}:result:{}", small.id())).await?, Reply::Int(1));
+    assert_eq!(small.result().await?, "x");
     call(&admin, &format!("DEL texts{{texts}}:result:{}", job.id())).await?;
     assert_error(job.result().await, "qhistory");
     let without_history = shop.task(&TEXTS.clone().without_history());

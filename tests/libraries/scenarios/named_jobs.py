@@ -27,6 +27,11 @@ def salt_beside(cluster: Cluster, topic: str) -> int:
     return int(fields(delivery)["salt"])
 
 
+def stored_result(cluster: Cluster, topic: str, id: int) -> Any:
+    """Returns the result from its key or its event, or None. The topic has a tag."""
+    return cluster.call("QGET", topic, id, "MAXBODY", 0, "WAIT", 1, "RESULT", f"{topic}:result:{id}")[0]
+
+
 def uuid_of(*parts: object) -> str:
     return str(uuid.uuid5(_KEY_NAMESPACE, "".join(f"{len(it.encode())}:{it}" for it in map(str, parts))))
 
@@ -61,7 +66,7 @@ class _Shop:
         assert again == (self._id, True), f"{self._topic}: a repeated order has got {again}"
         self._steer("first", "retry", self._id, "dead", "dead")
         self._worker.send("flow", self._children)
-        stored = poll("the result", lambda: self._cluster.call("GET", f"{self._topic}:result:{self._id}"))
+        stored = poll("the result", lambda: stored_result(self._cluster, self._topic, self._id))
         key = idempotency_key(salt_beside(self._cluster, self._topic), self._topic, self._id, _KEY[1])
         assert json.loads(stored.removeprefix("json:")) == [[key], ["pack"], key], f"{self._topic}: {stored}"
         assert self._cluster.call("GET", f"{self._children}:done") == "1", self._children

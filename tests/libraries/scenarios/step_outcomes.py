@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from driver import RUST_TASKS, Driver
+from named_jobs import stored_result
 from nodes import Cluster, at_once, fields, poll
 from outcomes import PLANNED
 from stage import Stage, for_each_client
@@ -101,7 +102,7 @@ class Flow:
 
     def __init__(self, cluster: Cluster, drivers: tuple[Driver, Driver], topic: str, row: Row) -> None:
         self._call, (self._driver, self._other), self._row = cluster.call, drivers, row
-        self._topic, self._children = topic, f"{topic}:child"
+        self._cluster, self._topic, self._children = cluster, topic, f"{topic}:child"
         self._call("QSET", topic, "MAXDELIVER", 2, "BACKOFF", 1)
         self._id = self._call(
             "PUB", topic, json.dumps(row.script), "ID", 1, "HEADER", "quorate-result", 600_000
@@ -156,7 +157,7 @@ class Flow:
         if job:
             end = row.end if isinstance(row.end, str) and row.end in job["reason"] else job["reason"]
         else:
-            end = json.loads(self._call("GET", f"{self._topic}:result:{self._id}").removeprefix("json:"))
+            end = json.loads(stored_result(self._cluster, self._topic, self._id).removeprefix("json:"))
         commits = int(self._call("GET", f"{self._topic}:done") or 0)
         assert (end, commits) == (row.end, row.commits), f"{self._topic}: {end!r} with {commits} commits"
         self._driver.wait_for("ran", self._topic, len(row.ran.split()))

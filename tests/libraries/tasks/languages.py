@@ -35,7 +35,7 @@ class Languages(Stage):
         self.assert_paid_once(charge=2, fee=2)
 
         order = self.cluster.call("QFIND", "{shop}orders", "order:7")
-        self.assertEqual(self.cluster.call("DEL", f"{{shop}}orders:result:{order}"), 1)
+        self.assertEqual(self.cluster.call("EXISTS", f"{{shop}}orders:result:{order}"), 0)
         self.assertIs(self.ask(first, "check"), True)
 
     def test_python_submits(self) -> None:

@@ -57,6 +57,8 @@ class Committer:
         self._room = room
         self._is_stopping = is_stopping
         self._waits = waits
+        self._topics_with_keys: set[bytes] = set()
+        """The topics whose history has refused to keep a result."""
 
     async def commit(
         self,
@@ -73,17 +75,20 @@ class Committer:
         """
         message = lease.message
         commands, copy, expiry = with_identities(transaction._commands, lease, b""), None, None
+        ack = ack_words([message]) + (result.ack_options() if result else [])
         if result and (lifetime := result.key_lifetime_ms):
             commands += switch_to_database_0(transaction, self._transport.database)
             key = result_key(message.topic, lease.row["first_id"])
             storing = [b"SET", key, result.stored, b"NX", b"PX", word(lifetime)]
-            if result.is_for_parent and len(result.stored) > _CHILD_KEY_BYTES_MAX:
+            if result.fits_event and message.topic not in self._topics_with_keys:
+                ack += [b"ATLEAST", word(lifetime)]
+            elif result.is_for_parent and len(result.stored) > _CHILD_KEY_BYTES_MAX:
                 copy = storing + lease.job_option()
             else:
                 commands.append(storing)
             if expires_progress and (expiry := expiry_after_commit(lease, lifetime)):
                 commands.append(expiry)
-        commands.append(ack_words([message]) + (result.ack_options() if result else []))
+        commands.append(ack)
         attempts: list[Request] = []
 
         async def send(final: list[list[bytes]]) -> list[Any]:
@@ -112,6 +117,11 @@ class Committer:
                 return lost(lease, lease.loss) if lease.loss else outcome_for("no_room", lease, error)
             if rejection := self.rejection_for_shards(lease, error):
                 return rejection
+            if has_cause(error, "result_not_kept") and error.command == len(commands):
+                self._topics_with_keys.add(message.topic)
+                return await self.commit(
+                    lease, transaction, result, variables, expires_progress=expires_progress
+                )
             if expiry and isinstance(error, AuthError):
                 # A user whose jobs have no progress need not have the right to its key.
                 return await self.commit(lease, transaction, result, variables, expires_progress=False)

@@ -21,6 +21,8 @@ class Result(NamedTuple):
     """None if nobody has asked for a key."""
     is_for_parent: bool
     is_for_history: bool
+    fits_event: bool
+    """Whether the event can replace the key, as far as the delivery shows."""
 
     def ack_options(self) -> list[bytes]:
         if self.is_for_parent:
@@ -48,13 +50,13 @@ def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePol
         raise library_rejection(
             f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB"
         )
-    lifetime = None
+    lifetime, fits_event = None, False
     if task:
         _, history_ms = lease.row.get("retention") or (0, 0)
         keep_ms = task._retention.keep_ms
         has_history = handler.results_in_history and history_ms >= keep_ms
-        is_in_event = has_history and len(stored) <= EVENT_RESULT_BYTES_MAX
-        lifetime = min(keep_ms, _KEY_BESIDE_EVENT_MS) if is_in_event else keep_ms
+        fits_event = has_history and len(stored) <= EVENT_RESULT_BYTES_MAX
+        lifetime = min(keep_ms, _KEY_BESIDE_EVENT_MS) if fits_event else keep_ms
     elif has_key:
         lifetime = lifetime_ms(lease.row["headers"])
-    return Result(stored, lifetime, is_for_parent, handler.results_in_history)
+    return Result(stored, lifetime, is_for_parent, handler.results_in_history, fits_event)

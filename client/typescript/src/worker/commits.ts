@@ -47,6 +47,8 @@ export class Committer {
   readonly #stop: AbortSignal;
   readonly #pending: PendingResults;
   readonly #batches: CommitBatches;
+  /** True after the history of the topic has refused to keep a result. */
+  #needsKeys = false;
 
   /** After `stop`, nothing waits for room. */
   constructor(core: Core, room: RoomWait, stop: AbortSignal, pending: PendingResults) {
@@ -58,7 +60,8 @@ export class Committer {
   }
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
-  async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
+  async commit(lease: JobLease, commit: Commit): Promise<Outcome> {
+    const { transaction, locks, result, hasProgress } = commit;
     const { transport, hooks, setups } = this.#core;
     const checks = setups.check(transaction.tasks);
     try {
@@ -67,10 +70,11 @@ export class Committer {
       return await this.#afterRefusal(lease, error, 0, false);
     }
     const ofLocks = locks?.commands() ?? [];
-    const last = [[...ackWords(lease), ...(result?.ackOptions ?? [])], ...ofLocks];
+    const insteadOfSet = this.#needsKeys ? undefined : result?.insteadOfSet;
+    const last = [[...ackWords(lease), ...(result?.ackOptions ?? []), ...(insteadOfSet ?? [])], ...ofLocks];
     let copy: Word[] | undefined;
-    if (result?.set) {
-      last.push(...transaction.switchToDatabase0(transport.database));
+    if (result?.set) last.push(...transaction.switchToDatabase0(transport.database));
+    if (result?.set && !insteadOfSet) {
       if (result.isCopy) copy = lease.boundToJob(result.set);
       else last.push(result.set);
     }
@@ -108,6 +112,10 @@ export class Committer {
         throw libraryReject(`the commit of the job is too large: ${error.message}`);
       }
       if (attempts.length === 0) throw error;
+      if (insteadOfSet && hasCause(error, "result_not_kept")) {
+        this.#needsKeys = true;
+        return await this.commit(lease, commit);
+      }
       const maybeApplied = attempts.some((request) => request.maybeApplied);
       return await this.#afterRefusal(lease, error, transaction.length, maybeApplied);
     }

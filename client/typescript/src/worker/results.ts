@@ -15,6 +15,8 @@ export interface StoredResult {
   readonly ackOptions: Word[];
   /** The SET of its key. With `isCopy`, the job may commit without it. */
   readonly set: Word[] | undefined;
+  /** The options of ACK that replace `set`, if the delivery shows that the event can do so. */
+  readonly insteadOfSet: Word[] | undefined;
   readonly bytes: number;
   readonly isCopy: boolean;
   readonly isTooLargeForEvent: boolean;
@@ -35,8 +37,11 @@ export function storedResult(lease: JobLease, value: Word, isForEvent: boolean):
   if (isForEvent) ackOptions.push("HISTORY");
   // The result of a task must last for `keep`, in its event or else in its key.
   const eventLifetime = isForEvent && !isTooLargeForEvent ? (lease.row.retention?.[1] ?? 0) : 0;
-  const ttl = lease.keep !== undefined && eventLifetime < lease.keep ? lease.keep : lease.resultTtl;
+  const fitsEvent = lease.keep !== undefined && eventLifetime >= lease.keep;
+  const ttl = lease.keep !== undefined && !fitsEvent ? lease.keep : lease.resultTtl;
   // With several groups, NX lets the first result stay.
   const set = lease.hasResult ? ["SET", lease.key("result"), value, "PX", String(ttl), "NX"] : undefined;
-  return { ackOptions, set, bytes, isCopy: isChild && bytes > CHILD_KEY_BYTES_MAX, isTooLargeForEvent };
+  const insteadOfSet = set && fitsEvent ? ["ATLEAST", String(ttl)] : undefined;
+  const isCopy = isChild && bytes > CHILD_KEY_BYTES_MAX;
+  return { ackOptions, set, insteadOfSet, bytes, isCopy, isTooLargeForEvent };
 }
