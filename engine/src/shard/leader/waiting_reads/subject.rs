@@ -106,8 +106,9 @@ impl Subject {
         match self {
             Self::Job(read) => {
                 let max_body = usize::try_from(read.job.max_body).unwrap_or(usize::MAX);
-                applied.state.queues.view().job_bytes(&read.job).min(max_body)
-                    + read.result.as_ref().map_or(0, value_bytes)
+                let queues = applied.state.queues.view();
+                let result_bytes = |key| value_bytes(key).max(queues.done_event_bytes(&read.job));
+                queues.job_bytes(&read.job).min(max_body) + read.result.as_ref().map_or(0, result_bytes)
             }
             Self::Key(key) => value_bytes(key),
             Self::Hash(key) => applied.state.keys.reply_bytes(&Op::HashGetV(key.clone()), applied.time_ms),

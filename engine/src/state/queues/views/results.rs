@@ -46,6 +46,13 @@ impl View<'_> {
         }
     }
 
+    /// A bound for the size of `result_in_event`, which reads no file.
+    pub(crate) fn done_event_bytes(&self, job: &GetJob) -> usize {
+        let history = self.topics.number(&job.topic).and_then(|topic| self.history.of_topic(topic));
+        let id = history.and_then(|history| self.history.events(history).newest_done(job.id, 0));
+        id.and_then(|id| self.messages.payload_bytes(id)).map_or(0, |bytes| bytes as usize)
+    }
+
     /// The result for a QGET whose `key` does not exist.
     pub(crate) fn result_in_event(&self, time: u64, job: &GetJob, key: &[u8]) -> Option<Bytes> {
         let history = self.history.of_topic(self.topics.number(&job.topic)?)?;
