@@ -16,7 +16,7 @@ set -euo pipefail
 default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
     typescript results go apps old-cluster incidents threads memory finished-jobs backlog)
 parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
-    heavy-writer worker-memory large-backlog followers listings beside-prefixes rate-limits)
+    heavy-writer worker-memory large-backlog followers listings beside-prefixes rate-limits wide)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -77,6 +77,8 @@ part_redis-loads() {
     compare redis-loads 2 "${loads[@]}"
     compare redis-loads-follower 2 "${loads[@]}" --follower
 }
+
+part_wide() { "$client" wide --data-dir "$TMPDIR/systems" --json "$results/wide.json"; }
 
 part_many-clients() { compare many-clients 2 set lock --clients 1024 --peers etcd,redis; }
 

@@ -34,6 +34,7 @@ mod socket;
 mod sustained;
 mod system_launcher;
 mod system_under_test;
+mod wide;
 mod workload;
 
 use std::process::ExitCode;
@@ -174,6 +175,8 @@ enum Command {
     Sustained(sustained::SustainedOptions),
     /// Kill the leader and measure the time to the next successful write
     Failover(FailoverOptions),
+    /// Time every family of commands and of library calls beside Valkey and its clients
+    Wide(wide::WideOptions),
     /// Measure Quorate and other systems in turn, on this machine
     #[cfg(feature = "compare")]
     Compare(compare::CompareOptions),
@@ -215,6 +218,7 @@ impl Command {
             | Self::Connect { load } => load.check(),
             Self::Sustained(options) => options.check(),
             Self::Failover(options) => options.check(),
+            Self::Wide(_) => Ok(()),
             #[cfg(feature = "compare")]
             Self::Compare(options) => options.check(),
             #[cfg(feature = "compare")]
@@ -265,6 +269,7 @@ fn main() -> ExitCode {
         Command::Connect { load } => run(&Workload::Connect, &load),
         Command::Sustained(options) => sustained::run(&options),
         Command::Failover(options) => failover(&options),
+        Command::Wide(options) => wide::run(&options),
         #[cfg(feature = "compare")]
         Command::Compare(options) => compare::run(&options),
         #[cfg(feature = "compare")]

@@ -61,14 +61,24 @@ pub(crate) fn own_cpu_us() -> u64 {
     cpu_us(&"self").unwrap_or_default()
 }
 
+/// CPU time of the programs that this process has started, and that have ended.
+pub(crate) fn children_cpu_us() -> u64 {
+    stat_us(&"self", 13).unwrap_or_default()
+}
+
 fn cpu_us(pid: &dyn Display) -> Result<u64, String> {
+    stat_us(pid, 11)
+}
+
+/// Adds a time in user mode and the time in the kernel behind it. `skipped` fields precede them.
+fn stat_us(pid: &dyn Display, skipped: usize) -> Result<u64, String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
     let stat =
         stat.map_err(|error| format!("cannot read the CPU time of process {pid}: {error}; check --pids"))?;
     // The second field is the name of the program in parentheses, which may contain spaces and
     // further parentheses. So the fields are counted from the last `)`.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
+    let ticks: u64 = fields.skip(skipped).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(ticks * 1_000_000 / rustix::param::clock_ticks_per_second().max(1))
 }
 

@@ -335,6 +335,27 @@ fn a_cluster_of_the_benchmark_is_removed_when_it_ends() {
 }
 
 #[test]
+fn wide_times_the_selected_rows_and_names_what_it_cannot_run() {
+    let scratch = Scratch::new();
+    let base = poll("a range of free ports", || next_ports(44).first().copied());
+    let mut command = Command::new(bench_client());
+    command.args("wide PUB --parts commands,python --runs 1 --seconds 0.01 --json -".split(' '));
+    command.arg("--server-binary").arg(binary()).env("BASE_PORT", base.to_string());
+    // The benchmarks of the libraries are not in this directory.
+    let output = run(command.current_dir(scratch.path()), "");
+    assert_eq!(output.code, Some(1), "{}", output.err);
+    assert!(output.err.contains("python was not timed"), "{}", output.err);
+    let json: Value = serde_json::from_str(&output.out).expect("the output is JSON");
+    assert_eq!(json["failures"].as_array().map(Vec::len), Some(1), "{json}");
+    let rows = json["rows"].as_array().expect("there are rows");
+    assert!(
+        rows.iter().any(|row| row["name"] == "PUB, FETCH and ACK" && row["binary_us"].is_f64()),
+        "{json}"
+    );
+    assert!(rows.iter().all(|row| row["name"].to_string().contains("PUB")), "{json}");
+}
+
+#[test]
 fn existing_data_in_the_data_directory_is_kept() {
     let scratch = Scratch::new();
     let file = scratch.path().join("data/precious");
