@@ -209,14 +209,11 @@ impl Keys {
         }
         let (first, last) = (bits_each * range.start, bits_each * range.end - 1);
         let place = |bit: usize| bit / 8;
-        // Eight bytes at a time are several times faster.
-        let (words, rest) = row.value()[place(first)..=place(last)].as_chunks();
-        let words = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones());
-        let count: u32 = words.chain(rest.iter().map(|byte| byte.count_ones())).sum();
+        let count = simd_popcnt::popcnt(&row.value()[place(first)..=place(last)]);
         // The first and the last byte may contain bits outside of the range.
         let before = row.value()[place(first)] & !(0xff >> (first % 8));
         let after = row.value()[place(last)] & (0x7f_u8 >> (last % 8));
-        Reply::Int(i64::from(count - before.count_ones() - after.count_ones()))
+        Reply::int(count - u64::from(before.count_ones() + after.count_ones()))
     }
 
     /// The reply to a command that asks for the deadline of a key: -1 if the key has none, and -2
