@@ -15,6 +15,7 @@ use quorate_protocol::op::Moment;
 
 use super::library_index::LibraryIndex;
 use super::row::{ByDeadline, Row};
+use super::row_map::PREFETCHED_ROWS;
 use super::section::{Section, Touched};
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::Rows;
@@ -108,6 +109,17 @@ impl Keyspace {
     /// The rows whose hash is at least `hash`, in order.
     pub(super) fn rows_from(&self, hash: u64) -> impl Iterator<Item = (&Row, &Touched)> {
         merged(self.sections().map(|section| section.rows_from(hash)), |a, b| a.0 < b.0)
+    }
+
+    /// Like `rows_from`, for a caller that reads the names of many rows.
+    pub(super) fn search_from(&self, hash: u64) -> impl Iterator<Item = &Row> {
+        let mut rows = self.rows_from(hash).map(|(row, _)| row);
+        let next_run = move || {
+            let run: [_; PREFETCHED_ROWS] = core::array::from_fn(|_| rows.next());
+            run.iter().flatten().for_each(|row| row.prefetch_name());
+            run[0].map(|_| run)
+        };
+        from_fn(next_run).flatten().flatten()
     }
 
     /// The absolute deadlines, and then the relative ones.

@@ -62,7 +62,7 @@ impl Keys {
         time: u64,
         mut visit: impl FnMut(LiveString<'_>),
     ) -> Option<u64> {
-        let mut rows = self.spaces[database].rows_from(from).map(|(row, _)| row);
+        let mut rows = self.spaces[database].search_from(from);
         rows.by_ref().take(count).filter_map(|row| self.as_live_string(row, time)).for_each(&mut visit);
         rows.next().map(Hashed::hash)
     }

@@ -224,6 +224,12 @@ impl Row {
         core::hint::black_box((bytes.get(bytes.len() / 2).copied(), bytes.last().copied()));
     }
 
+    /// Like `prefetch`, without the value.
+    #[inline]
+    pub(super) fn prefetch_name(&self) {
+        core::hint::black_box(self.name().last().copied());
+    }
+
     pub(super) fn name(&self) -> &[u8] {
         self.data.name()
     }

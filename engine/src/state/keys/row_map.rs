@@ -13,8 +13,8 @@ use super::row::Row;
 use crate::collections::hash_trie::{self, HashTrie, Hashed, Occupied};
 use crate::state::sorted_map::SortedMap;
 
-/// A snapshot prefetches about as many rows as a processor can read at once.
-const PREFETCHED_ROWS: usize = 16;
+/// A pass over many rows prefetches about as many as a processor can read at once.
+pub(super) const PREFETCHED_ROWS: usize = 16;
 
 pub(super) struct RowMap<V> {
     first: HashTrie<Row, V>,

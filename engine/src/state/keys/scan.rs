@@ -49,11 +49,11 @@ impl Keys {
     /// Returns the names of a page, and the next cursor if this shard has further keys.
     fn page(&self, op: &Scan, from: Cursor, time: u64, level: FeatureLevel) -> (Reply, Option<u64>) {
         let ScanScope { database, only } = op.scope.unwrap_or_default();
-        let rows = self.spaces[database].rows_from(from.hash).take_while(|_| !op.none);
+        let rows = self.spaces[database].search_from(from.hash).take_while(|_| !op.none);
         let (mut names, mut work, mut last, mut next) = (Vec::new(), MATCH_WORK, None, None);
         // Short names do not count, so that their pages are the same at all feature levels.
         let mut long_name_bytes = 0;
-        for (examined, (row, _)) in (0..).zip(rows) {
+        for (examined, row) in (0..).zip(rows) {
             let cursor = Some(Cursor { hash: row.hash(), ..from }.number(level));
             let is_full = names.len() >= op.count as usize || long_name_bytes >= PAGE_BYTES;
             if (is_full || examined >= SCANNED_KEYS_MAX || work == 0) && last != cursor {
