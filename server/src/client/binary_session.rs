@@ -190,8 +190,10 @@ fn dispatch(
         Ok(Command::Op(op)) if after.is_some() => RequestKind::from(op),
         Ok(Command::Op(op)) => {
             let cached = cached_reply(&node.shared.read_cache, &op, |key| pipeline.allows_early_read(key));
-            cached
-                .map_or_else(|| request_after_miss(&node.shared.read_cache, op, false), RequestKind::Answered)
+            cached.map_or_else(
+                || request_after_miss(&node.shared, op, false, pipeline.is_idle()),
+                RequestKind::Answered,
+            )
         }
         Ok(Command::Node(command)) => RequestKind::Node(command),
         Ok(Command::Live(command)) => RequestKind::Live(command),

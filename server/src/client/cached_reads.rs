@@ -1,11 +1,12 @@
 //! Answers GET, MGET, EXISTS and the reads of hashes from the node's cache, without a request to
-//! the engine. If it has many misses, a leader also answers a GET from its state.
+//! the engine. If it has many misses, a leader also answers a GET from its state. It answers
+//! other short reads, such as TTL, in that way too.
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::database::Database;
 use quorate_protocol::frame::{self, PlainGet};
-use quorate_protocol::op::Op;
+use quorate_protocol::op::{HashQuery, Op};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
 
@@ -180,12 +181,29 @@ pub(super) fn cached_reply(
 }
 
 /// Returns the request for a command that the cache has not answered. A client that `is_tracking`
-/// may keep only values that its node caches.
-pub(super) fn request_after_miss(read_cache: &ReadCache, op: Op, is_tracking: bool) -> RequestKind {
+/// may keep only values that its node caches. If the connection `is_idle`, a leader may answer a
+/// short read from its state.
+pub(super) fn request_after_miss(shared: &Shared, op: Op, is_tracking: bool, is_idle: bool) -> RequestKind {
     let is_unwanted = match (&op, op.cacheable_key()) {
-        (Op::HashRead(_), Some(key)) => !read_cache.note_hash_miss(key, clock::mono()),
-        (_, Some(key)) => !read_cache.note_miss(key, clock::mono()),
+        (Op::HashRead(_), Some(key)) => !shared.read_cache.note_hash_miss(key, clock::mono()),
+        (_, Some(key)) => !shared.read_cache.note_miss(key, clock::mono()),
         (_, None) => false,
     };
+    let needs_no_request = match &op {
+        Op::Exists(keys) => keys.len() == 1,
+        Op::Ttl(_) | Op::ExpireTime(_) | Op::Strlen(_) => true,
+        Op::GetBit(_) | Op::BitCount(_) | Op::GetRange(_) => true,
+        Op::HashRead(read) => {
+            is_unwanted && (read.query.fields().len() == 1 || read.query == HashQuery::Count)
+        }
+        _ => false,
+    };
+    if needs_no_request
+        && is_idle
+        && !is_tracking
+        && let Some(reply) = shared.engine.read(&op).filter(|reply| reply.failure().is_none())
+    {
+        return RequestKind::Answered(reply);
+    }
     if is_unwanted && !is_tracking { RequestKind::Uncached(op.into()) } else { RequestKind::from(op) }
 }

@@ -196,6 +196,11 @@ impl<C> Pipeline<C> {
         !self.follows_refusal() && (self.is_empty() || self.order.allows_read(key))
     }
 
+    /// Returns true if no earlier request can decide the result of the present one.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_empty() && !self.follows_refusal()
+    }
+
     /// Returns true if the present request may have to fail with an earlier one. Only the engine
     /// knows the shards, so the request must go there.
     pub(super) fn follows_refusal(&self) -> bool {

@@ -410,7 +410,11 @@ impl TextSession {
                 match cached_reply(&node.shared.read_cache, &op, may_read) {
                     Some(reply) => Action::ReplyFromCache(reply, self.tracking.tracked_reply(&op)),
                     None => {
-                        Action::Send(request_after_miss(&node.shared.read_cache, op, self.tracking.is_on()))
+                        match request_after_miss(&node.shared, op, self.tracking.is_on(), pipeline.is_idle())
+                        {
+                            RequestKind::Answered(reply) => Action::ReplyFromCache(reply, None),
+                            request => Action::Send(request),
+                        }
                     }
                 }
             }
