@@ -30,6 +30,8 @@ fn scripts_that_are_too_deep_or_too_large_get_an_error() {
         "local t = {} t.map = {[t] = t} return t",
         "local t = {} t[1] = t return cjson.encode(t)",
         "return cjson.decode(string.rep('[', 1e5))",
+        "return #cjson.decode('[' .. string.rep('{\"a\":{}},', 2e6) .. '1]')",
+        "return #cjson.encode(string.rep('\\1', 4e6))",
         "local t = {string.rep('x', 1e6)} for i = 1, 20 do t = {t, t} end return t",
         "local s, t = string.rep('x', 1e6), {} for i = 1, 3000 do t[i] = s end return redis.call('mset', unpack(t))",
         "for i = 1, 1000 do redis.call('setrange', 'k' .. i, 8e6, 'x') end",

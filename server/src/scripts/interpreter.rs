@@ -26,6 +26,7 @@ use super::library::sha_of;
 use super::random::Random;
 use super::reply::ScriptReply;
 use super::source::Source;
+use super::stack::{self, Slot};
 use super::values::{self, LUA_DIGITS};
 use super::work_limit::{self, Work};
 use crate::memory;
@@ -238,7 +239,7 @@ fn command(lua: &Lua, (count, args): (usize, Table)) -> Result<Value, Error> {
     {
         running.copy.caller.note_refusal(spec, words.unwrap_or_default().get(1..).unwrap_or_default());
     }
-    values::to_lua(lua, reply, running.is_resp3)
+    values::to_lua(lua, &reply, running.is_resp3)
 }
 
 /// Returns false if the caller of the script lacks a right for a command.
@@ -259,8 +260,11 @@ fn find_plain(
 }
 
 /// Returns a copy of the part `first..=last` of a list, in which numbers are the texts of Lua 5.1.
-/// The copy ends at the first nil.
+/// The copy ends at the first nil. A part with only strings needs no copy.
 fn with_number_texts(lua: &Lua, (list, first, last): (Table, i64, i64)) -> Result<Table, Error> {
+    if has_only_strings(lua, &list, first, last)? {
+        return Ok(list);
+    }
     let copy = lua.create_table()?;
     for at in first..=last {
         work_limit::spend(1)?;
@@ -273,6 +277,18 @@ fn with_number_texts(lua: &Lua, (list, first, last): (Table, i64, i64)) -> Resul
         }
     }
     Ok(copy)
+}
+
+fn has_only_strings(lua: &Lua, list: &Table, first: i64, last: i64) -> Result<bool, Error> {
+    let (Ok(first), Ok(last)) = (first.try_into(), last.try_into()) else { return Ok(false) };
+    let (strings, is_complete) = stack::read(lua, &Value::Table(list.clone()), |list| {
+        let Slot::Table(list) = list else { return Ok((0, false)) };
+        let is_string = |at: &i32| list.with_item(*at, |item| matches!(item, Slot::String(_)));
+        let strings = (first..=last).take_while(is_string).count();
+        Ok((strings, strings == (first..=last).count()))
+    })?;
+    work_limit::spend(if is_complete { strings as u64 } else { 0 })?;
+    Ok(is_complete)
 }
 
 /// Replaces the numbers that `string.format` inserts with `%s` or `%q` by the texts of Lua 5.1.

@@ -46,6 +46,7 @@ mod scheduler;
 mod service;
 mod source;
 mod spare_keys;
+mod stack;
 mod thread;
 mod ticket;
 mod values;

@@ -5,12 +5,16 @@
 //! - A size is checked before anything is copied. A script can name one long string many times.
 //! - Only a few references to values of Lua exist at a time, because mlua has a limit for them.
 
+use std::convert::Infallible;
+use std::io::Write as _;
+
 use bytes::Bytes;
 use mlua::{Error, Lua, LuaString, Table, Value};
 use quorate_protocol::limits::{REQUEST_MAX, VALUES_MAX};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::reply::ScriptReply;
+use super::stack::{self, Made, Maker, TableMaker};
 use super::work_limit;
 
 /// Tables in a reply can be nested this deep.
@@ -21,9 +25,40 @@ const VALUE_BYTES: usize = 32;
 pub(super) const LUA_DIGITS: usize = 14;
 /// The digits with which Redis writes a number. They are enough to read the same number back.
 const EXACT_DIGITS: usize = 17;
+/// A smaller number has at most `LUA_DIGITS` digits before its point.
+const SHORT_NUMBER_END: u64 = 100_000_000_000_000;
 
-/// Writes a number with at most this many digits, like `%.17g` in C.
+/// Returns a number with at most this many digits, like `%.17g` in C.
 pub(super) fn number_text(number: f64, digits: usize) -> String {
+    let mut text = Vec::new();
+    put_number(number, digits, &mut text);
+    String::from_utf8(text).unwrap_or_default()
+}
+
+/// Appends `number_text`.
+pub(super) fn put_number(number: f64, digits: usize, out: &mut Vec<u8>) {
+    // Rounding to a given number of digits is slow, and most numbers need none.
+    if let Some(whole) = integer(number).filter(|whole| whole.unsigned_abs() < SHORT_NUMBER_END) {
+        return out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes());
+    }
+    if digits == LUA_DIGITS && (1e-4..SHORT_NUMBER_END as f64).contains(&number.abs()) {
+        let start = out.len();
+        if write!(out, "{number}").is_ok() && out.len() - start <= LUA_DIGITS {
+            return;
+        }
+        out.truncate(start);
+    }
+    out.extend_from_slice(rounded_text(number, digits).as_bytes());
+}
+
+/// Returns the integer that equals a number. The negative zero has none.
+pub(super) fn integer(number: f64) -> Option<i64> {
+    #[expect(clippy::cast_possible_truncation, reason = "the result is compared with the number")]
+    let whole = number as i64;
+    ((whole as f64).to_bits() == number.to_bits()).then_some(whole)
+}
+
+fn rounded_text(number: f64, digits: usize) -> String {
     let scientific = format!("{number:.*e}", digits - 1);
     let Some((mantissa, Ok(exponent))) = scientific.split_once('e').map(|(m, e)| (m, e.parse::<isize>()))
     else {
@@ -71,33 +106,57 @@ pub(super) fn words(args: &Table, count: usize) -> Result<Result<Vec<Bytes>, &'s
 }
 
 /// Converts the reply to a command. Nil becomes false, unless the script has chosen RESP3.
-pub(super) fn to_lua(lua: &Lua, reply: Reply, is_resp3: bool) -> Result<Value, Error> {
-    let table = |name: &str, text: &str| lua.create_table_from([(name, text)]).map(Value::Table);
+pub(super) fn to_lua(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value, Error> {
     match reply {
-        Reply::Nil if is_resp3 => Ok(Value::Nil),
-        Reply::Nil => Ok(Value::Boolean(false)),
-        Reply::Int(number) => Ok(Value::Number(number as f64)),
-        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
-        Reply::Status(word) => table("ok", word),
-        Reply::Error(failure) => table("err", &failure.to_string()),
-        Reply::Array(replies) => {
-            let list = lua.create_table_with_capacity(replies.len(), 0)?;
-            for (reply, at) in replies.into_iter().zip(1..) {
-                list.raw_seti(at, to_lua(lua, reply, is_resp3)?)?;
-            }
-            Ok(Value::Table(list))
-        }
-        Reply::Map(pairs) if is_resp3 => {
-            let map = lua.create_table_with_capacity(0, pairs.len())?;
-            for (name, value) in pairs {
-                map.raw_set(to_lua(lua, name, is_resp3)?, to_lua(lua, value, is_resp3)?)?;
-            }
-            lua.create_table_from([("map", map)]).map(Value::Table)
-        }
-        Reply::Map(pairs) => {
-            to_lua(lua, Reply::Array(pairs.into_iter().flat_map(<[Reply; 2]>::from).collect()), false)
-        }
+        // These need no protected call.
+        Reply::Nil if !is_resp3 => Ok(Value::Boolean(false)),
+        Reply::Int(number) => Ok(Value::Number(*number as f64)),
+        _ => stack::make(lua, |maker| Ok(make_reply(maker, reply, is_resp3))),
     }
+}
+
+fn make_reply<'a>(maker: Maker<'a>, reply: &Reply, is_resp3: bool) -> Made<'a> {
+    match reply {
+        Reply::Nil if is_resp3 => maker.nil(),
+        Reply::Nil => maker.boolean(false),
+        Reply::Int(number) => maker.number(*number as f64),
+        Reply::Bulk(bytes) => maker.string(bytes),
+        Reply::Status(word) => make_named(maker, "ok", |maker| maker.string(word.as_bytes())),
+        Reply::Error(failure) => {
+            make_named(maker, "err", |maker| maker.string(failure.to_string().as_bytes()))
+        }
+        Reply::Array(replies) => make_list(maker.table(replies.len(), 0), replies.iter(), is_resp3),
+        Reply::Map(pairs) if is_resp3 => make_named(maker, "map", |maker| {
+            let mut map = maker.table(0, pairs.len());
+            for (name, value) in pairs {
+                map.insert(|maker| make_reply(maker, name, true), |maker| make_reply(maker, value, true));
+            }
+            map.finish()
+        }),
+        Reply::Map(pairs) => make_list(
+            maker.table(2 * pairs.len(), 0),
+            pairs.iter().flat_map(|(name, value)| [name, value]),
+            false,
+        ),
+    }
+}
+
+fn make_list<'a, 'r>(
+    mut list: TableMaker<'a>,
+    replies: impl Iterator<Item = &'r Reply>,
+    is_resp3: bool,
+) -> Made<'a> {
+    for reply in replies {
+        let Ok(_) = list.push::<Infallible>(|maker| Ok(Some(make_reply(maker, reply, is_resp3))));
+    }
+    list.finish()
+}
+
+/// Makes a table with one field.
+fn make_named<'a>(maker: Maker<'a>, name: &str, value: impl FnOnce(Maker<'_>) -> Made<'_>) -> Made<'a> {
+    let mut table = maker.table(0, 1);
+    table.insert(|maker| maker.string(name.as_bytes()), value);
+    table.finish()
 }
 
 /// Converts what a script returns into its reply: 3.9 becomes 3, an array ends at its first nil,
@@ -205,7 +264,13 @@ mod tests {
         let in_c: mlua::Function = lua.load("return string.format").eval().unwrap();
         let special = [0.0, 0.1, 1.0 / 3.0, 99_999_999_999_999.5, 0.000_099_999_999_999_999_99, f64::MAX];
         let powers = (-30..30).flat_map(|exponent| [1.0, 2.5].map(|factor| factor * 10_f64.powi(exponent)));
-        for number in special.into_iter().chain(powers).chain([f64::INFINITY, f64::NAN]).flat_map(|n| [n, -n])
+        let mixed = (1..5000_i32).map(|n| f64::from(n).powi(n % 5) / 10_f64.powi(n % 19));
+        for number in special
+            .into_iter()
+            .chain(powers)
+            .chain(mixed)
+            .chain([f64::INFINITY, f64::NAN])
+            .flat_map(|n| [n, -n])
         {
             for digits in [LUA_DIGITS, EXACT_DIGITS] {
                 let expected: String = in_c.call((format!("%.{digits}g"), number)).unwrap();
