@@ -88,7 +88,8 @@ impl RedisServer {
         }
         let [port] = free_ports();
         let mut command = Command::new("redis-server");
-        command.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]).args(flags);
+        command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
+        command.args(["--save", "", "--appendonly", "no"]).args(flags);
         let directory = Scratch::new();
         command.current_dir(directory.path());
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");

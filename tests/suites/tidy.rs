@@ -266,6 +266,7 @@ fn unsafe_stands_in_few_files() {
         "main.rs",
         "memory/allocator.rs",
         "os/platform/linux.rs",
+        "scripts/stack.rs",
         "scripts/work_limit.rs",
     ];
     let mut may_have = may_have.map(|file| format!("server/src/{file}")).to_vec();

@@ -125,6 +125,8 @@ pub(super) fn of_read_op(op: &Op, reply: &Reply, state: &State, time: u64) -> us
             state.queues.view().indexed_events_bytes(op)
         }
         Op::JobsPage(_) | Op::ListTenants(_) | Op::ListEvents(_) => TURN_WEIGHT,
+        // Only expired keys must be counted.
+        Op::DbSize | Op::DbSizeOf(_) if state.keys.next_deadline().is_none_or(|next| next > time) => 0,
         op if op.is_search() => TURN_WEIGHT,
         _ => 0,
     };
