@@ -728,6 +728,8 @@ bugs! {
     UnloggedWriteOvertakes,
     /// A node repeats a write that is not in the log, although a later one of its pipeline is.
     PassedWriteResent,
+    /// A leader sometimes refuses a free lock without a log entry.
+    FreeLockRefused,
     /// A write wakes no GETPREFIX that waits.
     PrefixWakesNoReader,
     /// The changes of a prefix lack the deleted keys.

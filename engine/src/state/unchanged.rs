@@ -30,9 +30,8 @@ impl State {
                     && self.locks.refuse(requester, op)
             }
             Op::Fetch(op) if op.block == 0 => {
-                let queues = self.queues.view();
-                queues.has_nothing_for(op)
-                    && !is_due(queues.next_deadline(self.keys.clock()))
+                self.queues.has_nothing_for(op)
+                    && !is_due(self.queues.view().next_deadline(self.keys.clock()))
                     && has_session()
             }
             _ => {

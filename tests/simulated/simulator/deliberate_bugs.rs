@@ -56,6 +56,7 @@ impl Plan {
             | Bug::OuterLocksIgnored
             | Bug::OuterTokensIgnored
             | Bug::RepeatedLockGranted
+            | Bug::FreeLockRefused
             | Bug::SlotsKeptApart
             | Bug::WaiterOvertaken
             | Bug::SlotOverbooked

@@ -2,7 +2,7 @@
 
 use quorate_engine::deliberate_bugs::Bug;
 
-use crate::check::{deletions, lock_rules};
+use crate::check::{deletions, lock_rules, unlogged_refusals};
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
@@ -64,6 +64,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::AppliedAfterRejection | Bug::LockOrderIgnored | Bug::WaitAssumed => Property("connection order"),
         Bug::CloseOvertakesRequests => Property("no orphaned locks"),
         Bug::FalseTryAgain | Bug::FalseOom => Property("outcome"),
+        Bug::FreeLockRefused => Property(unlogged_refusals::PROPERTY),
         Bug::SnapshotAnsweredEarly => Property("completed snapshots are durable"),
         Bug::LostReplicaActs => Property("one leader per term"),
         Bug::ConflictIgnored => Property("log matching"),

@@ -95,7 +95,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ReleaseWakesNoReader, 2),
     (Bug::RemovedChildUnreported, 2),
     (Bug::RenewalAnswersInvalidation, 1),
-    (Bug::ReserveSharedByAllJobs, 21),
+    (Bug::ReserveSharedByAllJobs, 12),
     (Bug::RetriedJobDoubled, 2),
     (Bug::RetriedJobLost, 3),
     (Bug::RetryAppliedTwice, 19),

@@ -10,7 +10,9 @@
 //! - It overtakes no command of its own connection, and no report that a client has left.
 
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::Op;
 use quorate_protocol::peer::Response;
+use quorate_protocol::reply::Reply;
 
 use super::context::Context;
 use super::getv_fill::Fills;
@@ -31,7 +33,10 @@ pub(super) fn answer_if_unchanged(
     if cx.applied.index < cx.consensus.commit() || !state.level().has(LevelChange::UnchangedWritesUnlogged) {
         return false;
     }
-    let Some(reply) = state.reply_if_unchanged(requester, op, (cx.applied.time_ms, time_ms)) else {
+    let is_false = || matches!(op, Op::Lock(op) if op.wait == 0) && cx.applied.index.is_multiple_of(3);
+    let reply = state.reply_if_unchanged(requester, op, (cx.applied.time_ms, time_ms));
+    let Some(reply) = reply.or_else(|| (bug.is(Bug::FreeLockRefused) && is_false()).then_some(Reply::Nil))
+    else {
         return false;
     };
     let is_first = write.attempt <= 1 && requester.client.is_none_or(|it| state.dedup.is_new(&it));

@@ -32,6 +32,7 @@ pub mod raft_log;
 pub mod repeated_entries;
 pub mod replica_digests;
 pub mod reply_correctness;
+pub mod unlogged_refusals;
 pub mod user_copies;
 pub mod verdicts;
 pub mod violation;
@@ -108,6 +109,7 @@ pub struct Checks {
     pub deletion_paths: BTreeSet<deletions::Path>,
     digests: replica_digests::Digests,
     turn_sizes: message_turns::Sizes,
+    refusals: unlogged_refusals::UnloggedRefusals,
     /// For each node, what it must read from its journal after a restart.
     pub journal: Vec<journal::ExpectedJournal>,
     /// For each node, true if the simulator has damaged its disk. If any other node reports damage,
@@ -149,6 +151,7 @@ impl Checks {
             deletion_paths: BTreeSet::new(),
             digests: replica_digests::Digests::default(),
             turn_sizes: message_turns::Sizes::default(),
+            refusals: unlogged_refusals::UnloggedRefusals::default(),
             journal: (0..nodes).map(|_| journal::ExpectedJournal::default()).collect(),
             damaged: vec![false; nodes],
         }
@@ -286,6 +289,7 @@ impl Checks {
     /// delete.
     fn replay(&mut self, time: u64, shard: ShardId, index: Index, commands: &Bytes) {
         let mut verdict = Ok(());
+        self.observe_refusals(shard);
         self.replays.get_mut(&shard).expect("each shard has a replay").apply(index, commands, |step| {
             if let Some(deletions) = self.deletions.get_mut(&shard).filter(|_| verdict.is_ok()) {
                 verdict = deletions.check(&step, &mut self.deletion_paths);
@@ -307,6 +311,11 @@ impl Checks {
         if let Err((property, why)) = verdict {
             self.fail(property, time, why);
         }
+    }
+
+    fn observe_refusals(&mut self, shard: ShardId) {
+        let shards = u16::try_from(self.replays.len()).expect("shards are few");
+        self.refusals.observe(&self.history, (shard, shards), self.replays[&shard].state());
     }
 
     /// Returns the digest (a hash of the state) that the replicas of a shard had after this log
@@ -349,6 +358,7 @@ impl Checks {
     /// Checks the whole history at the end of the run. `auditor` is the client that has read the
     /// remaining keys and messages. `reliable` is true if no node or link has failed.
     pub fn conclude(&mut self, time: u64, shards: u16, auditor: usize, reliable: bool) {
+        (0..shards).for_each(|shard| self.observe_refusals(ShardId(shard)));
         // Returns the shard of a command, or `None` if the command concerns several shards.
         let home = |record: &Record| {
             let homes = record.op.shards(shards);
@@ -361,6 +371,7 @@ impl Checks {
             |check: &dyn Fn() -> CheckResult| if reliable { check().into() } else { Verdict::NotApplicable };
         let verdicts = [
             ("outcome", reply_correctness::check(history).into()),
+            (unlogged_refusals::PROPERTY, self.refusals.check(history).into()),
             ("connection order", command_order::check(history, home).into()),
             ("linearizable registers", linearizable_keys::check(history)),
             (

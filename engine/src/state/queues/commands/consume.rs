@@ -41,6 +41,16 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
+    /// Returns true if a FETCH would get no message, and would begin no pause after crashes.
+    #[must_use]
+    pub fn has_nothing_for(&self, op: &Fetch) -> bool {
+        let has_nothing = |group| {
+            (self.view().ready(group) == 0 || self.view().is_throttled(group))
+                && self.throttles.crash_streak(group).is_none_or(|streak| streak.until.is_some())
+        };
+        self.topics.find_group(&op.topic, op.group.as_ref()).is_ok_and(|group| group.is_none_or(has_nothing))
+    }
+
     /// Applies a FETCH without BLOCK in a transaction. Its messages reduce `budget`.
     pub(crate) fn fetch_within(
         &mut self,

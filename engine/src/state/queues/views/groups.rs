@@ -1,7 +1,5 @@
 //! Which messages a group has, and whether it may deliver them now.
 
-use quorate_protocol::op::Fetch;
-
 use super::View;
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::topic_work::Backfill;
@@ -46,15 +44,6 @@ impl View<'_> {
     pub(crate) fn is_throttled(&self, group: GroupNumber) -> bool {
         let (deliveries, uncounted) = (self.deliveries, usize::from(self.bug.is(Bug::MaxLeasedExceeded)));
         !self.throttles.admit(group, || deliveries.of(group).leased().saturating_sub(uncounted))
-    }
-
-    /// Returns true if a FETCH would get no message, and would begin no pause after crashes.
-    pub(crate) fn has_nothing_for(&self, op: &Fetch) -> bool {
-        let has_nothing = |group| {
-            (self.ready(group) == 0 || self.is_throttled(group))
-                && self.throttles.crash_streak(group).is_none_or(|streak| streak.until.is_some())
-        };
-        self.topics.find_group(&op.topic, op.group.as_ref()).is_ok_and(|group| group.is_none_or(has_nothing))
     }
 
     /// Returns true while a new group still gets older messages, and so delivers none.
