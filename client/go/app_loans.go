@@ -1,11 +1,12 @@
 package quorate
 
-// A job that waits long for a lock lends its slot to other handlers. It still counts toward the limit
-// of its own handler, which bounds the number of waiters.
+// A job that waits long for a lock or a result lends its slot to other handlers. It still counts
+// toward the limit of its own handler, which bounds the number of waiters.
 
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -13,11 +14,17 @@ const lendAfter = 10 * time.Second
 
 // loans are the jobs without a slot. The mutex of sharedSlots guards them.
 type loans struct {
-	lent   map[*Delivery]struct{} // These still wait for their locks.
+	lent   map[*Delivery]struct{} // These still wait.
 	claims []slotClaim            // These want their slots back. The oldest comes first.
 	// noClaims ends at the first claim. Each waiter then lends at once, because it may wait for the lock of that job.
 	noClaims   context.Context
 	noteAClaim context.CancelFunc
+}
+
+// jobLoan counts the waits of one job that have lent its slot. The last one takes it back.
+type jobLoan struct {
+	mu    sync.Mutex // It is held until the slot is lent, or is back.
+	waits int
 }
 
 type slotClaim struct {
@@ -45,7 +52,8 @@ func (l *loans) end(d *Delivery) {
 	}
 }
 
-// lendDuringWait returns the function to call after the wait. That returns when the job has a slot, or is over.
+// lendDuringWait returns the function to call after the wait. That returns when the job has a slot,
+// is over, or has another wait that lends the slot.
 func (s *sharedSlots) lendDuringWait(d *Delivery) (takeBack func()) {
 	s.mu.Lock()
 	keeping, cancel := context.WithTimeout(s.loans.noClaims, lendAfter)
@@ -53,6 +61,9 @@ func (s *sharedSlots) lendDuringWait(d *Delivery) (takeBack func()) {
 	hasLent := make(chan struct{})
 	stop := context.AfterFunc(keeping, func() {
 		defer close(hasLent)
+		d.loan.mu.Lock()
+		defer d.loan.mu.Unlock()
+		d.loan.waits++
 		d.suspect.share()
 		s.update(func(time.Time) {
 			if _, isRunning := d.worker.supply.running[d]; isRunning {
@@ -71,6 +82,14 @@ func (s *sharedSlots) lendDuringWait(d *Delivery) (takeBack func()) {
 }
 
 func (s *sharedSlots) takeBack(d *Delivery) {
+	d.limit.pause()
+	defer d.limit.resume()
+	d.loan.mu.Lock()
+	defer d.loan.mu.Unlock()
+	d.loan.waits--
+	if d.loan.waits > 0 {
+		return
+	}
 	var granted chan struct{}
 	s.update(func(time.Time) {
 		if _, isLent := s.loans.lent[d]; isLent {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -258,4 +259,23 @@ func TestAnAppLeavesNoGoroutineAndNoPort(t *testing.T) {
 		info := must(handle.Info(ctx))
 		equal(t, []any{info.State, info.Failures}, []any{quorate.JobReady, 0})
 	}
+}
+
+func TestAHandlerLendsItsSlotWhileItWaitsForResults(t *testing.T) {
+	q := client(t)
+	app := appOf(repeatX, mails)
+	quorate.AddHandler(app, orders, func(ctx context.Context, _ intJob) (string, error) {
+		results := make([]string, 8)
+		var waits sync.WaitGroup
+		for at := range results {
+			mail := must(mails.On(q).Submit(ctx, 1, &quorate.PublishOptions{Key: "in turn"}))
+			waits.Go(func() { results[at], _ = mail.Result(ctx) })
+		}
+		waits.Wait()
+		return strings.Join(results, ""), nil
+	}, nil)
+	startApp(t, app, q, nil)
+	result, err := must(orders.On(q).Submit(ctx, 1, nil)).Result(within(t, patience))
+	is(t, err, nil)
+	equal(t, result, "xxxxxxxx")
 }

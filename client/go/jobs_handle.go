@@ -65,7 +65,13 @@ func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplica
 //
 // It returns [ErrJobFailed] for a dead letter, and [ErrNotFound] if the job was removed or its
 // result has expired. With a history, its text says which it was, and when.
+//
+// A handler that has waited here for 10 s lends its slot to the other tasks of its app. For that,
+// ctx must come from the handler's context.
 func (h *Handle[R]) Result(ctx context.Context) (R, error) {
+	if job := jobIn(ctx); job != nil {
+		defer job.worker.supply.slots.lendDuringWait(job)()
+	}
 	for {
 		seen, err := h.wait(ctx)
 		if err == nil && seen.result == nil && seen.job.State == "" {

@@ -42,6 +42,7 @@ type Delivery struct {
 	guard        callGuard
 	tx           Tx
 	locks        jobLocks
+	loan         jobLoan
 	progress     progress
 	replay       *replay // It is nil unless the job has entries.
 	suspect      *suspect

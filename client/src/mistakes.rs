@@ -8,6 +8,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::{Op, Pub};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
 use crate::transport::Transport;
@@ -22,6 +24,8 @@ pub(crate) trait RunningJob: Send + Sync {
     fn locks(&self, transport: &Transport) -> Vec<Grant>;
     /// Precedes a PUB that is not part of the job's commit.
     fn check_publication(&self, transport: &Transport, new: &Pub) -> Result<(), Error>;
+    /// Lends the job's slot if a wait takes long. The returned task then takes the slot back.
+    fn lend_until(self: Arc<Self>, wait_has_ended: CancellationToken) -> JoinHandle<()>;
 }
 
 /// The name and the token of a lock.
@@ -71,6 +75,19 @@ fn note(change: impl FnOnce(&mut ClientLocks)) {
 
 pub(crate) fn is_in_job() -> bool {
     RUNNING.try_with(|_| ()).is_ok()
+}
+
+/// Awaits the result of another job, which may need the slot of the caller's job.
+pub(crate) async fn lend_during<T>(result: impl Future<Output = T>) -> T {
+    let has_ended = CancellationToken::new();
+    let lending = RUNNING.try_with(|job| Arc::clone(job).lend_until(has_ended.clone()));
+    let end_on_drop = has_ended.drop_guard();
+    let output = result.await;
+    drop(end_on_drop);
+    if let Ok(lending) = lending {
+        _ = lending.await;
+    }
+    output
 }
 
 pub(crate) fn locks_of_job(transport: &Transport) -> Vec<Grant> {

@@ -157,6 +157,33 @@ class AppTest(TaskTest):
             self.app_with(lambda job: 1 // (job.failures + job.data - 1)).run_until_empty(self.q)
         self.assertEqual(first.result(0), 1)
 
+    def test_a_handler_that_waits_for_a_result_lends_its_slot(self) -> None:
+        app, orders, parts = quorate.App(), self.task, self.declare("parts")
+        app.handler(parts)(lambda job: job.data * 2)
+        app.handler(orders)(lambda job: self.q.task(parts).submit(job.data).result())
+        with app.running(self.q):
+            self.assertEqual(self.q.task(orders).submit(7).result(PATIENCE), 14)
+
+    def test_a_slot_stays_lent_until_the_last_of_several_results(self) -> None:
+        app, parts = quorate.AsyncApp(), self.declare("parts")
+
+        async def run() -> object:
+            async with quorate.AsyncClient(self.url) as q:
+
+                @app.handler(parts)
+                async def double(job: quorate.AsyncTaskJob[int]) -> int:
+                    return job.data * 2
+
+                @app.handler(self.task)
+                async def add(job: quorate.AsyncTaskJob[int]) -> int:
+                    handles = [await q.task(parts).submit(part, key="in turn") for part in range(job.data)]
+                    return sum(await asyncio.gather(*(handle.result() for handle in handles)))
+
+                async with app.running(q):
+                    return await (await q.task(self.task).submit(9)).result(PATIENCE)
+
+        self.assertEqual(asyncio.run(run()), 72)
+
     def test_probes_answer_beside_a_blocked_event_loop(self) -> None:
         app, port, found = quorate.AsyncApp(), free_port(), []
 

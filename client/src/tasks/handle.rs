@@ -16,6 +16,7 @@ use super::task::Types;
 use super::tracking::TrackedJob;
 use super::values::decode;
 use crate::jobs::JobState;
+use crate::mistakes::lend_during;
 
 /// Follows and steers one job, with a result of the type `R` and messages of the type `M`. If the
 /// handle is dropped, the job goes on.
@@ -47,6 +48,9 @@ impl<R, M> TaskHandle<R, M> {
     /// Waits for the value that the handler has returned, also through retries and outages. If the
     /// future is dropped, the wait ends, and the job goes on.
     ///
+    /// A handler that has waited here for 10 s lends its slot to the other tasks of its app. For
+    /// that, the handler itself must await the future, and not a task that it has spawned.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use quorate_client::tasks::{TaskError, TaskHandle};
@@ -65,7 +69,7 @@ impl<R, M> TaskHandle<R, M> {
     where
         R: DeserializeOwned,
     {
-        decode(&self.job.result().await?).map_err(|why| unreadable("result", self.id(), &why))
+        decode(&lend_during(self.job.result()).await?).map_err(|why| unreadable("result", self.id(), &why))
     }
 
     /// Returns the state. It is `Done` for as long as the result or the job's history stays.

@@ -4,13 +4,16 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::op::{DEFAULT_GROUP, Pub};
 use quorate_protocol::reply::{Code, Reply};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::answer::COMMIT_FAILED;
 use super::delivery::Delivery;
@@ -40,6 +43,12 @@ impl RunningJob for Delivery {
         let mistake =
             self.check_name(new).err().filter(|_| transport.has_cluster_of(self.client().transport()));
         mistake.map_or(Ok(()), |reason| Err(self.end_with(Outcome::Rejected(reason))))
+    }
+
+    fn lend_until(self: Arc<Self>, wait_has_ended: CancellationToken) -> JoinHandle<()> {
+        tokio::spawn(async move {
+            self.locks.over.run_until_cancelled(self.lend_during_wait(&wait_has_ended)).await;
+        })
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) struct Delivery {
     pub(super) client_locks: Mutex<ClientLocks>,
     /// `None` after the answer. A program can keep its job for longer.
     pub(super) slot: Mutex<Option<Slot>>,
+    /// Counts the waits that have lent the slot. It is locked until the slot is lent, or is back.
+    pub(super) loans: tokio::sync::Mutex<usize>,
     span: Span,
 }
 
@@ -112,6 +114,7 @@ impl Delivery {
             deliveries,
             client_locks: Mutex::default(),
             slot: Mutex::new(Some(slot)),
+            loans: tokio::sync::Mutex::default(),
             span: span.clone(),
         });
         let answering = (delivery.deliveries.handler)(Arc::clone(&delivery));

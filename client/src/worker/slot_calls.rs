@@ -1,4 +1,5 @@
-//! A job lends its slot while it waits long for a lock, and a suspect of crashes runs alone.
+//! A job lends its slot while it waits long for a lock or a result, and a suspect of crashes runs
+//! alone.
 //!
 //! Invariant: the cluster takes a job for alone only while that job has `Pass::Alone`.
 
@@ -32,14 +33,27 @@ impl Delivery {
         });
     }
 
-    /// Returns when a job in the line of a lock must lend its slot. It does so at once for a job
-    /// that needs its own slot back, because that job may hold this lock.
+    /// Returns when a job that waits must lend its slot. It does so at once for a job that needs
+    /// its own slot back, because it may wait for that job.
     pub(super) async fn until_slot_is_needed(&self) {
         let mut is_wanted = self.run().is_slot_wanted.subscribe();
         _ = timeout(LEND_AFTER, is_wanted.wait_for(|is_wanted| *is_wanted)).await;
     }
 
+    pub(super) async fn lend_during_wait(self: &Arc<Self>, has_ended: &CancellationToken) {
+        if has_ended.run_until_cancelled(self.until_slot_is_needed()).await.is_none() {
+            return;
+        }
+        self.lend_slot().await;
+        has_ended.cancelled().await;
+        if let Err(outcome) = self.locks.without_time_limit(self.take_slot_back()).await {
+            self.end_with(outcome);
+        }
+    }
+
     pub(super) async fn lend_slot(&self) {
+        let mut loans = self.loans.lock().await;
+        *loans += 1;
         self.end_isolation().await;
         self.with_slot(|slot| {
             slot.pass = None;
@@ -47,7 +61,13 @@ impl Delivery {
         });
     }
 
+    /// Of several waits that have lent the slot, only the last one takes it back.
     pub(super) async fn take_slot_back(self: &Arc<Self>) -> Result<(), Outcome> {
+        let mut loans = self.loans.lock().await;
+        *loans = loans.saturating_sub(1);
+        if *loans > 0 {
+            return Ok(());
+        }
         let (sender, granted) = oneshot::channel();
         self.with_slot(|slot| slot.tell(Change::Wanted(sender)));
         _ = granted.await;

@@ -31,6 +31,8 @@ export interface Caller {
   noteLock(lock: ClientLock): void;
   /** Throws if the PUB has this job's name. */
   checkOwnName(command: Word[], cluster: string): void;
+  /** Awaits the result of another job, which may need the slot of this one. */
+  lendDuring<T>(result: Promise<T>): Promise<T>;
 }
 
 /** A socket or a timer of the handler can keep this for long, so it is emptied when the handler ends. */

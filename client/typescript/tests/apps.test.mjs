@@ -140,3 +140,17 @@ nodeTest("200 tasks give no warning, and the process exits after a stop", async 
     console.log(JSON.stringify(warnings));`);
   assert.deepEqual([await child.line(), await child.ended], ["[]", [0, null]]);
 });
+
+nodeTest("a handler lends its slot while it waits for results", async ({ q, name }) => {
+  const [orders, parts] = ["orders", "parts"].map((it) => defineTask(`${name}-${it}`, { keep }));
+  const app = new App().handler(parts, (job) => job.data * 2);
+  app.handler(orders, async (job) => {
+    const handles = await Promise.all(job.data.map((it) => q.task(parts).submit(it, { key: "in turn" })));
+    return await Promise.all(handles.map((handle) => handle.result()));
+  });
+  const running = app.run(q);
+  const order = await q.task(orders).submit([1, 2, 3, 4, 5, 6, 7, 8]);
+  assert.deepEqual(await order.result({ timeout: 60_000 }), [2, 4, 6, 8, 10, 12, 14, 16]);
+  await app.stop();
+  await running;
+});

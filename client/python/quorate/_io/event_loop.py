@@ -69,6 +69,9 @@ class LoopRuntime(Runtime):
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
+    def is_usable_here(self) -> bool:
+        return asyncio._get_running_loop() is self._loop
+
     def is_left_behind(self) -> bool:
         loop = self._loop
         if loop is None or (loop.is_running() and not self._is_closed):

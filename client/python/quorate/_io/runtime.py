@@ -67,6 +67,10 @@ class Runtime(ABC):
     def is_inherited(self) -> bool:
         return self._creator_pid != os.getpid()
 
+    def is_usable_here(self) -> bool:
+        """Whether the calling thread may set alarms and wait for events."""
+        return not self.is_inherited
+
     def is_left_behind(self) -> bool:
         """True if the caller runs in a new event loop, and the one of this runtime is over."""
         return False

@@ -21,6 +21,7 @@ from .._observers import WAIT_MAX
 from .._protocol.ports import clock
 from .._protocol.request import waiting
 from .._protocol.routing import request_for
+from .._worker.mistakes import current_job
 from .format import EVENT_RESULT_BYTES_MAX, TIMED_OUT, decode_value, encode_value, progress_key, result_key
 from .history import JobEvent, job_event, newest_event, rows
 from .info import JobInfo, StoredState, job_info
@@ -83,6 +84,8 @@ class AsyncJobHandle:
 
         Raises `JobFailedError` for a dead letter, and `JobGoneError` if there is neither a job nor
         a result. After `timeout`, it raises the built-in `TimeoutError`, and the job goes on.
+
+        A handler that has waited here for 10 s lends its slot to the other tasks of its app.
         """
         return decode_value(await self._stored_result(timeout))
 
@@ -194,6 +197,12 @@ class AsyncJobHandle:
 
     async def _stored_result(self, timeout: Duration | None) -> bytes:
         until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
+        job = current_job.get()
+        if job and not job.has_handler_ended:
+            return await job.lend_during(self._result_until(until))
+        return await self._result_until(until)
+
+    async def _result_until(self, until: float) -> bytes:
         while True:
             outage = None
             try:

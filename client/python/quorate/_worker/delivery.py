@@ -47,7 +47,6 @@ from .errors import (
 from .frames import drop_frames, traceback_of_suspended, traceback_of_thread
 from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_rejection, new_job
 from .lease import JobLease
-from .lock_waits import LockWait
 from .locks import JobLocks
 from .mistakes import Mistakes, current_job, fault_of_returned
 from .progress import Progress
@@ -59,6 +58,7 @@ from .steps.calls import StepCalls
 from .steps.store import StepStore
 from .suspects import Suspect
 from .unawaited import UnawaitedCalls
+from .waits import LockWait, Wait
 
 _DONE = Outcome("done")
 _INTERRUPTED = Outcome("returned", Error("the worker was interrupted"), Nack(keep=True))
@@ -242,6 +242,18 @@ class Delivery:
     def locks_around_caller(self) -> list[LockLease]:
         locks = self._locks
         return locks.around_caller(self._task_id) if locks else []
+
+    async def lend_during(self, result: Awaitable[bytes]) -> bytes:
+        """Awaits the result of another job, which may need the slot of this one."""
+        if not self._runtime.is_usable_here():
+            return await result
+        wait = Wait(self.lease, self._worker.slots, self._suspect)
+        try:
+            with wait.watching():
+                return await result
+        finally:
+            with self._without_time_limit():
+                await wait.take_slot_back()
 
     def take_lock(self, name: Name, options: LockOptions) -> object:
         locks, unawaited = self._locks_and_unawaited()

@@ -29,9 +29,9 @@ from .countdown import Countdown
 from .errors import OtherShardError
 from .job import LockOptions
 from .lease import JobLease
-from .lock_waits import LockWait
 from .rules.outcome import Outcome
 from .settings import Binding
+from .waits import LockWait
 
 
 class ShardCheck:

@@ -1,6 +1,6 @@
 """Finds the mistakes of a handler that would commit a wrong result. Each makes a dead letter."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
@@ -111,6 +111,8 @@ class CurrentJob(Protocol):
     def note_request(self, words: list[bytes]) -> None: ...
 
     def locks_around_caller(self) -> list[LockLease]: ...
+
+    async def lend_during(self, result: Awaitable[bytes]) -> bytes: ...
 
 
 current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)

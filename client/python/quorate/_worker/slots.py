@@ -3,8 +3,8 @@
 `Turns` decides between several handlers. A single handler needs no turns, and so has one long FETCH
 for all free slots.
 
-A job that waits long for a lock *lends* its slot to other handlers. It still counts toward the
-limit of its own handler, so the number of such jobs is bounded.
+A job that waits long for a lock or a result *lends* its slot to other handlers. It still counts
+toward the limit of its own handler, so the number of such jobs is bounded.
 
 All methods but `take_back` need the mutex, and only that one waits.
 """
@@ -32,14 +32,15 @@ class Slots:
         self.on_progress = on_progress
         self.is_stopping = False
         self.started_jobs = 0
-        self.lock_waits: set[Callable[[], None]] = set()
+        self.waits: set[Callable[[], None]] = set()
         """Each is called when it may have to lend its slot, or to end."""
         self._limits = [min(it.concurrency or concurrency, concurrency) for it in handlers]
         self.turns = Turns(concurrency, self._limits) if len(handlers) > 1 else None
         self.supplies = [Supply(client, it, number, self) for number, it in enumerate(handlers)]
         self._alarm = self.runtime.alarm(self._on_alarm)
         self._idle: dict[Event, None] = {}
-        self._lent: set[JobLease] = set()
+        self._lent: dict[JobLease, int] = {}
+        """For each job without a slot, the number of its waits that have lent it."""
         self._returning: list[tuple[JobLease, Event]] = []
         """The jobs that have lent their slots, and now wait for one."""
         self._is_fetching = False
@@ -105,7 +106,7 @@ class Slots:
         """Follows a change of the number of slots, of those that are lent, or of the suspects."""
         if self.turns:
             self.turns.concurrency = 0 if suspects.line else self.concurrency + len(self._lent)
-        for look in list(self.lock_waits):
+        for look in list(self.waits):
             look()
         self.note_free_slot()
         self.wake()
@@ -124,15 +125,22 @@ class Slots:
         return any(other is not lease for other, _ in self._returning)
 
     def lend(self, lease: JobLease) -> None:
-        self._lent.add(lease)
-        self.review()
-        self.on_progress()
+        # A wait in the background can outlast its job.
+        if lease in self.supplies[lease.handler].running:
+            self._lent[lease] = self._lent.get(lease, 0) + 1
+            self.review()
+            self.on_progress()
 
-    async def take_back(self, lease: JobLease) -> None:
-        """Waits for a slot, ahead of new jobs."""
+    async def take_back(self, lease: JobLease) -> bool:
+        """Waits for a slot, ahead of new jobs. Returns False if the job is over or still waits."""
         turn = lease, (event := self.runtime.event())
         with self.runtime.mutex:
-            self._lent.discard(lease)
+            if lease not in self._lent:
+                return False
+            self._lent[lease] -= 1
+            if self._lent[lease]:
+                return False
+            del self._lent[lease]
             self._returning.append(turn)
             lease.watchers.append(event)
         try:
@@ -143,6 +151,7 @@ class Slots:
         finally:
             with self.runtime.mutex:
                 self._try_return(turn, must=True)
+        return True
 
     def _try_return(self, turn: tuple[JobLease, Event], *, must: bool = False) -> bool:
         with self.runtime.mutex:
@@ -158,6 +167,10 @@ class Slots:
             return True
 
     # For the supplies
+
+    def end_loan(self, lease: JobLease) -> None:
+        if self._lent.pop(lease, 0):
+            self.review()
 
     def note_free_slot(self) -> None:
         if self._returning:

@@ -46,6 +46,8 @@ class SupplyHost(Protocol):
 
     def wake(self) -> None: ...
 
+    def end_loan(self, lease: JobLease) -> None: ...
+
     def note_free_slot(self) -> None: ...
 
 
@@ -212,6 +214,7 @@ class Supply:
         return [*self.running, *self.committing]
 
     def _on_free_slot(self, lease: JobLease, now: float) -> None:
+        self._host.end_loan(lease)
         self._host.note_free_slot()
         if self._turns:
             self._turns.note_end(self._number, lease.begun_at, now)

@@ -1,6 +1,7 @@
 // Follows and steers one job, from any process.
 
 import { addOption, CALL, checkCall, flag, jobId, optionsCheck, text } from "../arguments.js";
+import { currentCaller } from "../callers.js";
 import type { Core } from "../core.js";
 import { itemsOf } from "../cursor.js";
 import { AuthError, JobFailedError, JobGoneError, TooLargeError, UnavailableError } from "../errors.js";
@@ -88,10 +89,16 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    *
    * It outlasts outages, and has no time limit by default. At `timeout` it throws
    * `UnavailableError`. Neither that nor `signal` cancels the job.
+   *
+   * A handler that has waited here for 10 s lends its slot to the other tasks of its app.
    */
   async result(options: CallOptions = {}): Promise<Result> {
     checkCall(options);
-    const { timeout = Infinity, signal } = options;
+    const result = this.#result(options);
+    return await (currentCaller()?.lendDuring(result) ?? result);
+  }
+
+  async #result({ timeout = Infinity, signal }: CallOptions): Promise<Result> {
     const key = keyOf(this.topic, "result", this.id);
     const until = now() + timeout;
     let cause: unknown;

@@ -75,6 +75,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #requests = 0;
   /** The waits before the start of the handler, which use no time limit. */
   #setUpMs = 0;
+  /** The waits for a slot after a result use none either. */
+  #slotWaitsMs = 0;
+  #slotWaitSince: number | undefined;
   #hasWarnedOfLoop = false;
   #hasWarnedOfLateCall = false;
 
@@ -173,6 +176,20 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   checkOwnName(command: Word[], cluster: string): void {
     const fault = ownName(this.#lease, command);
     if (fault && cluster === this.#worker.transport.cluster) throw this.decide(this.#mistake(fault));
+  }
+
+  async lendDuring<T>(result: Promise<T>): Promise<T> {
+    if (this.isOver) return await result;
+    try {
+      return await this.#ownSlot().lendDuring(result.finally(() => (this.#slotWaitSince ??= now())));
+    } finally {
+      this.#slotWaitsMs = this.#slotWaitsUntil(now());
+      this.#slotWaitSince = undefined;
+    }
+  }
+
+  #slotWaitsUntil(time: number): number {
+    return this.#slotWaitsMs + time - (this.#slotWaitSince ?? time);
   }
 
   // For the job
@@ -389,7 +406,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
   #timeLeft(): number {
     const time = now();
-    const waited = this.#setUpMs + (this.locks?.waitedUntil(time) ?? 0);
+    const waited = this.#setUpMs + this.#slotWaitsUntil(time) + (this.locks?.waitedUntil(time) ?? 0);
     return this.#lease.begunAt + this.#worker.timeLimit + waited - time;
   }
 
@@ -401,7 +418,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     };
     const alarm = new TimerAlarm(() => {
       const left = this.#timeLeft();
-      if (left > 0) return checkAfter(Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
+      const isPaused = this.locks?.isWaiting || this.#slotWaitSince !== undefined;
+      if (left > 0) return checkAfter(Math.max(left, isPaused ? LIMIT_CHECK_MIN_MS : 0));
       this.#onTimeLimit();
     });
     checkAfter(this.#timeLeft());

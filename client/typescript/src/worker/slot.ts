@@ -1,4 +1,4 @@
-// The slot of one job: a job in the line of a lock lends it, and a suspect keeps all others empty.
+// The slot of one job: a job that waits long lends it, and a suspect keeps all others empty.
 //
 // A crash ends the whole process, so a suspect holds up all apps and workers in it.
 //
@@ -21,7 +21,7 @@ export interface Slots {
   /** The number of jobs that have a slot. */
   readonly busy: number;
   readonly concurrency: number;
-  /** Each function lends the slot of a job that waits for a lock. */
+  /** Each function lends the slot of a job that waits for a lock or a result. */
   readonly waiters: Set<() => void>;
   /** The jobs that have lent their slots. */
   readonly lenders: Set<JobSlot>;
@@ -61,6 +61,8 @@ export class JobSlot {
   #hasLeft = false;
   /** The last request with ALONE or SHARED. The next one must not overtake it. */
   #declaring: Promise<void> = Promise.resolve();
+  /** The waits that have lent the slot. The last one takes it back. */
+  readonly #loans = new Set<() => void>();
   #lending: Promise<void> | undefined;
   #returning: Promise<void> | undefined;
 
@@ -95,12 +97,13 @@ export class JobSlot {
     if (holder === this) setHolder(undefined);
   }
 
-  /** Awaits a lock, and lends the slot if that takes long. Afterwards, the job has a slot again. */
+  /** Awaits a lock or a result, and lends the slot if that takes long. */
   async lendDuring<T>(waiting: Promise<T>): Promise<T> {
     const { waiters, claimants } = this.#worker.slots;
     const lend = (): void => {
+      this.#loans.add(lend);
       this.#lending ??= this.#lend();
-      // Another lock of this job may bring the slot back meanwhile.
+      // An earlier wait of this job may be taking the slot back just now.
       alarm.set(now() + LEND_AFTER_MS);
     };
     const alarm = new TimerAlarm(lend);
@@ -112,7 +115,8 @@ export class JobSlot {
     } finally {
       alarm.clear();
       waiters.delete(lend);
-      if (this.#lending) this.#returning ??= this.#takeBack();
+      this.#loans.delete(lend);
+      if (this.#lending && this.#loans.size === 0) this.#returning ??= this.#takeBack();
       if (this.#returning) await this.#returning;
     }
   }

@@ -251,3 +251,22 @@ async fn a_handler_that_blocks_its_thread_far_beyond_its_time_limit_ends_livenes
     drop(has_started);
     wait_until(async || app.health().await.ready).await;
 }
+
+#[tokio::test]
+async fn a_handler_lends_its_slot_while_it_waits_for_results() -> Result<()> {
+    async fn order(job: Job, _: u32) -> Handled {
+        let parts = job.client().task(&PARTS);
+        let submit = async |body| parts.submit(&body, Submit::default().key("in turn")).await;
+        let (a, b, c) = (submit(1).await?, submit(2).await?, submit(3).await?);
+        let results: [String; 3] = tokio::try_join!(a.result(), b.result(), c.result())?.into();
+        Ok(results.join(", "))
+    }
+    async fn part(_: Job, body: u32) -> Handled {
+        Ok(body.to_string())
+    }
+    let (_node, client) = start().await;
+    let _running = spawn(App::new().handler(&ORDERS, order).handler(&PARTS, part), &client);
+    let order = client.task(&ORDERS).submit(&1, Submit::default()).await?;
+    assert_eq!(soon(order.result()).await?, "1, 2, 3");
+    Ok(())
+}
