@@ -87,7 +87,7 @@ func (t *Topic[T]) Jobs(ctx context.Context, state JobState) iter.Seq2[JobInfo, 
 	return t.Search(ctx, JobFilter{State: state})
 }
 
-// JobFilter selects jobs. An empty field selects all.
+// JobFilter selects jobs. An empty field selects all. For one tenant, use [Topic.SearchTenant].
 type JobFilter struct {
 	State  JobState // Only JobDead finds the jobs in the topic for dead letters.
 	Group  string

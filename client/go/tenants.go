@@ -61,6 +61,16 @@ func (t *Topic[T]) ResumeTenant(ctx context.Context, tenant string) error {
 	return t.change(ctx, "QRESUME", t.name, "TENANT", tenant)
 }
 
+// SearchTenant is like [Topic.Search] for one tenant, which replaces that of the filter.
+// An empty tenant is an error, so a loop that removes jobs cannot reach those of all tenants.
+func (t *Topic[T]) SearchTenant(ctx context.Context, tenant string, f JobFilter) iter.Seq2[JobInfo, error] {
+	if tenant == "" {
+		return func(yield func(JobInfo, error) bool) { yield(JobInfo{}, invalid("the tenant is empty")) }
+	}
+	f.Tenant = tenant
+	return t.Search(ctx, f)
+}
+
 // TenantInfo describes a tenant in one consumer group. A limit that does not apply is 0.
 type TenantInfo struct {
 	Tenant                 string

@@ -56,6 +56,22 @@ func TestJobsAreFound(t *testing.T) {
 	}
 }
 
+func TestASearchForAnEmptyTenantFindsNoJobOfOthers(t *testing.T) {
+	topic := quorate.NewTopic[int](client(t), "jobs")
+	for body, tenant := range []string{"acme", "other", ""} {
+		must(topic.Publish(ctx, body, &quorate.PublishOptions{Tenant: tenant}))
+	}
+	body := func(job quorate.JobInfo) string { return string(job.Body) }
+	equal(t, collect(topic.SearchTenant(ctx, "acme", quorate.JobFilter{}), body), []string{"0"})
+	equal(t, len(collect(topic.SearchTenant(ctx, "acme", quorate.JobFilter{State: quorate.JobDead}), body)), 0)
+	var errs []error
+	for _, err := range topic.SearchTenant(ctx, "", quorate.JobFilter{}) {
+		errs = append(errs, err)
+	}
+	equal(t, len(errs), 1)
+	is(t, errs[0], quorate.ErrInvalid, "tenant is empty")
+}
+
 func TestHangingJobsKeepOnlyTheirShareOfTheHandlers(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	for at := range 320 {

@@ -31,6 +31,7 @@ async fn a_search_follows_its_pages_and_applies_each_filter() -> Result<()> {
     (1..250).fold(client.transaction(), |tx, body| tx.submit(&TEXTS, &body, options(body))).exec().await?;
     assert_eq!(bodies(all()).await?, Vec::from_iter(1..250));
     assert_eq!(bodies(all().tenant("acme")).await?, [120]);
+    assert_error(bodies(all().tenant("")).await, "tenant");
     assert_eq!(bodies(all().key("cart")).await?, [130]);
     assert_eq!(bodies(all().state(JobState::Delayed)).await?, [140]);
     assert_eq!(bodies(all().contains("249")).await?, [249]);
