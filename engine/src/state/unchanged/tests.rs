@@ -1,3 +1,5 @@
+//! Compares the forecast of a write that changes nothing with its real effect.
+
 use alloc::string::ToString;
 use alloc::vec::Vec;
 

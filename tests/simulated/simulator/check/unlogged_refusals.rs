@@ -1,6 +1,6 @@
-//! Check of the LOCKs and FETCHes that get nil without a log entry: at some time between the request
-//! and its reply, the committed state gives that reply. `linearizable_keys.rs` covers the writes of
-//! keys.
+//! Check of the LOCKs and FETCHes that get nil without a log entry: at some time between the
+//! request and its reply, the committed state gives that reply. `linearizable_keys.rs` covers the
+//! writes of keys.
 
 use std::collections::BTreeSet;
 
