@@ -47,6 +47,24 @@ fn scripts_that_are_too_deep_or_too_large_get_an_error() {
 }
 
 #[test]
+fn a_full_node_gets_the_memory_of_a_refused_script_back() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--max-memory", "96m"];
+    cluster.spawn_all();
+    let mut client = cluster.client(1);
+    for first in (0..200_000).step_by(2000) {
+        let fields = String::from_iter((first..first + 2000).map(|field| format!(" f{field} {field}")));
+        assert_eq!(client.ask(&format!("HSET big{fields}")), "2000");
+    }
+    let value = "x".repeat(50_000);
+    (0..).find(|key| client.ask(&format!("SET k{key} {value}")) != "+OK");
+    let before = cluster.memory_bytes(1, "RssAnon");
+    client.ask("EVAL \"return #redis.call('hgetall', KEYS[1])\" 1 big");
+    poll("the memory returns", || (cluster.memory_bytes(1, "RssAnon") < before + (6 << 20)).then_some(()));
+    poll("a read succeeds", || client.ask("GET k0").contains(&value).then_some(()));
+}
+
+#[test]
 fn a_node_without_scripts_refuses_them() {
     let mut cluster = Cluster::plan(1);
     cluster.flags = vec!["--scripts", "off"];
