@@ -58,7 +58,7 @@ impl View<'_> {
         let history = self.history.of_topic(self.topics.number(&job.topic)?)?;
         let since = time.saturating_sub(self.history.row(history).limits.age_ms);
         let id = self.history.events(history).newest_done(job.id, since)?;
-        if key != result_key(&job.topic, job.id) || !self.has_ended(job) {
+        if key != result_key(&job.topic, job.id) {
             return None;
         }
         self.read_event(id)?.job?.result.as_ref()?.value().cloned()
