@@ -121,6 +121,9 @@ fn the_stored_reply_of_another_command_changes_no_key_and_ends_no_connection() {
     let pairs = lines.iter().flat_map(|first| lines.map(|second| (first, second)));
     for ((first, second), seq) in pairs.zip(1..) {
         let session = Some(ClientSeq { client: ClientId(id.unsigned_abs()), seq, lowest: seq });
+        // Only a command that changes something has a stored reply.
+        client.ask(request(1, "SET k 1"));
+        client.ask(request(1, "PUB t m"));
         client.ask(RequestFrame { client: session, ..request(1, first) });
         // After several reads, the node caches the key, and keeps what its own writes store.
         let [.., value] = [(); 4].map(|()| client.ask(request(1, "GET k")));
