@@ -129,7 +129,8 @@ fn store_during_delete(bug: ActiveBug) -> Option<Reply> {
     assert_eq!(call(&mut cluster, 1, set(BESIDE, "v")), Reply::OK);
     let home = home(&cluster);
     cluster.suspended_commits.extend([1, 2, 3].map(NodeId));
-    let delete = cluster.submit_next(home % 3 + 1, vec![op(&format!("DEL {KEY}"))]);
+    // The DEL of only a missing key would be answered at once.
+    let delete = cluster.submit_next(home % 3 + 1, vec![op(&format!("DEL {KEY} {BESIDE}"))]);
     cluster.run(1);
     let reply = call(&mut cluster, home, op(&format!("GETV {KEY} FILL {FILL_TIME_MS} TICKET")));
     let Reply::Array(fields) = &reply else { panic!("{reply:?}") };

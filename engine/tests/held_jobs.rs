@@ -119,7 +119,7 @@ fn only_the_oldest_jobs_use_the_last_parts_of_the_reserve() {
     let mut shard = Shard::new(FeatureLevel::NEWEST);
     let begun = shard.begin(&SIX);
     shard.ask("PUB plain m");
-    shard.fill(9);
+    shard.fill(8);
     let (bodies, receipts) = shard.fetch("t");
     assert_eq!(bodies, SIX[..4]);
     assert!(shard.waits_for(&begun[4], "memory"));
@@ -130,7 +130,7 @@ fn only_the_oldest_jobs_use_the_last_parts_of_the_reserve() {
     shard.fill(11);
     assert_eq!(shard.code(&format!("QSTEP {} third v", receipts[3])), Some(Code::Oom));
     assert_eq!(shard.code(&format!("QSTEP {} second v", receipts[0])), None);
-    shard.fill(9);
+    shard.fill(8);
     shard.ask(&format!("ACK {}", receipts[0]));
     assert_eq!(shard.fetch("t").0, ["e"]);
     shard.fill(0);
@@ -158,7 +158,7 @@ fn jobs_that_fill_a_node_leave_room_for_the_first_steps_of_another_topic() {
 fn jobs_that_wait_for_a_month_give_their_places_to_others() {
     let mut shard = Shard::new(FeatureLevel::NEWEST);
     shard.begin(&SIX);
-    shard.fill(9);
+    shard.fill(8);
     for receipt in shard.fetch("t").1 {
         assert_eq!(shard.ask(&format!("QWAIT {receipt} SLEEP s {MONTH_MS}")), Reply::Nil);
     }
@@ -198,7 +198,7 @@ fn pauses_limits_and_keys_hold_for_the_oldest_jobs_too() {
     {
         assert_eq!(shard.code(line), None);
     }
-    shard.fill(9);
+    shard.fill(8);
     assert_eq!(shard.fetch("t").0, [""; 0]);
     shard.ask("QRESUME t");
     assert_eq!(shard.fetch("t").0, ["l1", "k1"]);
@@ -217,7 +217,7 @@ fn the_status_and_the_log_name_a_topic_whose_jobs_cannot_end() {
     shard.0.run(11 * SECOND);
     assert_eq!(is_reported(&mut shard), [true; 3]);
     assert_eq!(shard.0.logs.iter().filter(|(_, line)| line.contains(TEXT)).count(), 1);
-    shard.fill(9);
+    shard.fill(8);
     assert_eq!(shard.code(&step), None);
     shard.0.run(5);
     assert_eq!(is_reported(&mut shard), [false; 3]);

@@ -21,6 +21,7 @@ use crate::single_shard::{SingleShard, field, number};
 /// IDs of the job in `t`, and OTHER is the running job in `p` that may be its parent.
 const COMMANDS: &[&str] = &[
     "ACK t PRESENT@1 RESULT r HISTORY",
+    "ACK t PRESENT@1 RESULT r HISTORY ATLEAST 1000",
     "ACK t FIRST@1 GROUP g",
     "ACK t.dlq PRESENT@1",
     "NACK t PRESENT@1 BACKOFF REASON why FULL",

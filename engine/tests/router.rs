@@ -172,8 +172,10 @@ fn a_part_that_is_sent_again_keeps_its_position_while_another_part_is_pending() 
     assert_eq!(forwarded_to(&router.take_forwards(), b), [1, 2], "the requests must keep their order");
     let ok = |n| Response::Reply(Reply::Int(n));
     router.answered(5, answer(1, a, ok(1)));
-    router.answered(5, answer(1, b, ok(1)));
-    router.answered(5, answer(2, b, Response::Reply(Reply::OK)));
+    router.answered(5, answer(1, b, ok(0)));
+    assert_eq!(replies(&mut router), [], "a late reply without a log entry names the first attempt");
+    router.answered(5, Answer { attempt: 0, ..answer(1, b, ok(1)) });
+    router.answered(5, Answer { attempt: 0, ..answer(2, b, Response::Reply(Reply::OK)) });
     assert_eq!(replies(&mut router), [(1, Reply::Int(2)), (2, Reply::OK)]);
 }
 

@@ -77,6 +77,8 @@ fn snapshot_bytes(cluster: &SimulatedCluster, node: u64) -> usize {
 #[test]
 fn the_leader_admits_by_the_memory_of_a_follower() {
     let (mut cluster, leader, [small, _]) = cluster(false);
+    // A FETCH that finds no message needs no memory.
+    assert_eq!([publish(), publish()].map(|op| code(&mut cluster, leader, op)), [None; 2]);
     set_memory(&mut cluster, small, 0, false);
     assert_eq!(cluster.engine(leader).shortage(), Some(Shortage::Memory(NodeId(small))));
     let mut codes = |ops: [Op; 5]| ops.map(|op| code(&mut cluster, leader, op));

@@ -231,7 +231,9 @@ impl History {
             return require(!writes.contains(&n), "refused, but executed");
         }
         if command.has_failed() {
-            return require(command.reply.starts_with("-INDOUBT"), "unexpected error");
+            // The shard can learn before the node that its session is over.
+            let lacks_session = command.line.starts_with("FETCH") && command.reply.contains("node has ended");
+            return require(command.reply.starts_with("-INDOUBT") || lacks_session, "unexpected error");
         }
         let before = &writes[..writes.partition_point(|write| *write < n)];
         match command.kind {
