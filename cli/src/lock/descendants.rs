@@ -43,6 +43,11 @@ impl Descendants {
         !self.adopts_orphans
     }
 
+    /// The ids that the last `refresh` has found.
+    pub(super) fn last_found(&self) -> impl Iterator<Item = u32> {
+        self.known.iter().map(|process| process.id)
+    }
+
     /// Returns the program and its descendants as far as they run, each after its parent.
     pub(super) fn refresh(&mut self) -> io::Result<Vec<Row>> {
         let mut rest = process_table::read()?;

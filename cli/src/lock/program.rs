@@ -110,7 +110,11 @@ impl Program {
         let stopped = tokio::select! {
             biased;
             listed = self.stop_with(Signal::TERM) => Ok(listed),
-            () = grace => timeout(STOP_TIMEOUT, self.stop_with(Signal::KILL)).await,
+            () = grace => {
+                // The list is a moment old. On a busy machine, a new one could outlast the lease.
+                self.descendants.last_found().for_each(|id| send(id, Signal::KILL));
+                timeout(STOP_TIMEOUT, self.stop_with(Signal::KILL)).await
+            }
         };
         if let Ok(listed) = stopped {
             return listed

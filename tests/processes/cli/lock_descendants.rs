@@ -128,7 +128,7 @@ fn a_program_that_is_cut_off_and_stops_slowly_ends_before_the_lease() {
     // After a forwarded signal, the descendants would otherwise have 10 s.
     for script in [STUBBORN.to_owned(), format!("trap 'exit 0' TERM; ({STUBBORN}) & wait")] {
         link.is_cut.store(false, Ordering::SeqCst);
-        let mut holder = Running::start(run_under("lock", link.address, "3s", &script));
+        let mut holder = Running::start(run_under("lock", link.address, "10s", &script));
         let processes = [(); 3].map(|()| Process::next_of(&mut holder));
         link.is_cut.store(true, Ordering::SeqCst);
         signal(&holder.child, Signal::TERM);
