@@ -173,18 +173,13 @@ impl RestoreFlags {
             ("node-id", self.node_id.map(|id| id.to_string().into())),
             ("initial-cluster", self.initial_cluster.clone().map(Into::into)),
         ])?;
-        if config.data_dir_alternative.is_some() {
-            return Err(format!(
-                "the data directory {} is relative, so a node that starts in another folder would not find it; run this \
-                 command in the folder of the settings file, or name the node's directory with --data-dir",
-                config.data_dir.display()
-            ));
-        }
         let Origin::Founded(founders) = config.origin else {
             return Err("a restore founds a cluster, but these settings have `join`; replace it by `initial-cluster`, or \
                         let this node join with an empty directory when the restored nodes run"
                 .to_owned());
         };
-        Ok(NewNode { id: config.node, data_dir: config.data_dir, founders, shards: config.shards })
+        // Beside the settings file, the node finds its data from any working directory.
+        let data_dir = config.data_dir_alternative.unwrap_or(config.data_dir);
+        Ok(NewNode { id: config.node, data_dir, founders, shards: config.shards })
     }
 }

@@ -32,10 +32,6 @@ fn a_node_starts_with_the_settings_of_its_restore() {
     }
     let named = format!("node-id = 7\ndata-dir = 'seven'\ninitial-cluster = '7=127.0.0.1:{peer}'");
     assert!(restore(&named, " --data-dir other").out.contains("other is node 7 "));
-    fs::create_dir(scratch.path().join("elsewhere")).unwrap();
-    let mut elsewhere = server("restore ../backup --config ../node.toml");
-    let refused = run(elsewhere.current_dir(scratch.path().join("elsewhere")), "");
-    assert!(refused.code == Some(2) && refused.err.contains("--data-dir"), "{refused:?}");
     for (settings, result) in [("", "quorate-data is node 1 "), (&named, "seven is node 7 ")] {
         let output = restore(settings, "");
         assert!(output.out.contains(result), "{output:?}");
@@ -45,4 +41,13 @@ fn a_node_starts_with_the_settings_of_its_restore() {
         assert_eq!(new.client(1).ask("GET k"), "v");
         new.stop(1);
     }
+    fs::create_dir(scratch.path().join("etc")).unwrap();
+    fs::remove_dir_all(scratch.path().join("seven")).unwrap();
+    fs::rename(scratch.path().join("node.toml"), scratch.path().join("etc/node.toml")).unwrap();
+    assert_eq!(run(&mut server("restore backup --config etc/node.toml"), "").code, Some(0));
+    let mut in_another_folder = server("--config node.toml");
+    in_another_folder.current_dir(scratch.path().join("etc"));
+    new.spawn_with(1, in_another_folder);
+    new.wait_ready(1);
+    assert_eq!(new.client(1).ask("GET k"), "v");
 }
