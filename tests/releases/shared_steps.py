@@ -24,7 +24,7 @@ RELEASED, PRESENT, SCENARIOS = map(Path, sys.argv[2:])
 sys.path.insert(0, str(RELEASED / SCENARIOS))
 
 from driver import Driver  # noqa: E402
-from named_jobs import salt_beside, stored_result  # noqa: E402
+from named_jobs import salt_beside  # noqa: E402
 from nodes import Cluster, fields, poll, release_ports  # noqa: E402
 
 TOPIC = "{shared}jobs"
@@ -106,7 +106,8 @@ def take_turn(
         child_keys[fields(child["parent"])["id"], driver.client] = key_of_child(salt, child)
     cluster.call("QRESUME", CHILDREN)
 
-    result = json.loads(stored_result(cluster, TOPIC, jobs[0]).removeprefix("json:"))
+    stored, _ = cluster.call("QGET", TOPIC, jobs[0], "WAIT", 1, "RESULT", f"{TOPIC}:result:{jobs[0]}")
+    result = json.loads(stored.removeprefix("json:"))
     expected = [value for turn in earlier for value in values_of(turn, jobs[0], salt, child_keys)]
     assert result == expected, f"the result is {result}, not {expected}"
     ran = sorted(name for name, *_ in driver.events("ran", TOPIC))

@@ -81,5 +81,6 @@ class InstallationTest(unittest.TestCase):
             poll("the job is done", has_ended)
             program.send_signal(signal.SIGTERM)
             self.assertEqual((program.wait(PATIENCE), node.call("GETDEL", "invoice:7")), (0, "paid"))
-            self.assertEqual([node.call("GET", key) for key in node.call("KEYS", "*")], ["json:6"] * runs)
+            events = node.call("QHISTORY", "{images}jobs", "OUTCOME", "done")[1]
+            self.assertEqual([fields(event)["result"] for event in events], ["json:6"] * runs)
             self.assertEqual(node.call("QFORGET", "{images}jobs", "OLDER", "0"), 1)

@@ -152,7 +152,12 @@ class KnownEntriesTest(NodeTest):
         for handle in jobs.values():
             self.until_waiting(handle, "0")
         self.assertEqual([wake(name) for name in "abacab"], [False, False, True, False, True, False])
-        self.assertEqual([wake("b", "end"), wake("c"), wake("a")], [True, False, True])
+        original = cache.EntryCache.take
+        with mock.patch.object(cache.EntryCache, "take", autospec=True, side_effect=original) as take:
+            self.assertTrue(wake("b", "end"))
+        # The caller can have the result before the worker has the reply to its commit.
+        poll("the worker forgets the job", lambda: len(take.call_args.args[0]._jobs) == 1)
+        self.assertEqual([wake("c"), wake("a")], [False, True])
 
 
 class SpawnManyTest(NodeTest):
