@@ -51,7 +51,7 @@ fn three_nodes() -> State {
 
 pub(super) fn state_with_session() -> (State, SessionId) {
     let mut state = three_nodes();
-    let Reply::Int(session) = open(&mut state, 0, 1, 1, FeatureLevel::NEWEST.0) else { panic!("no session") };
+    let Reply::Int(session) = open(&mut state, 1, 1, 1, FeatureLevel::NEWEST.0) else { panic!("no session") };
     state.begin_entry(FeatureLevel::NEWEST);
     (state, SessionId(session.unsigned_abs()))
 }

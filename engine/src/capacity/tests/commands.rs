@@ -17,7 +17,7 @@ const SHARES: [(ReserveShare, i64, i64); 9] = [
     (ReserveShare::BegunJob, 6, 30),
     (ReserveShare::DeliveredJob, 7, 35),
     (ReserveShare::Result, 8, 40),
-    (ReserveShare::FavoredJob, 10, 50),
+    (ReserveShare::FavoredJob, 9, 50),
     (ReserveShare::OldestJob, 12, 60),
     (ReserveShare::Bystander, 16, 70),
 ];

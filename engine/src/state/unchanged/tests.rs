@@ -52,7 +52,7 @@ const OTHERS: [&str; 9] = [
 #[test]
 fn a_write_that_is_answered_without_an_entry_would_have_changed_nothing() {
     let (mut state, session) = state_with_session();
-    let (mut time, mut answered) = (0, [0; CONDITIONAL.len()]);
+    let (mut time, mut answered) = (1, [0; CONDITIONAL.len()]);
     for index in 1..4000u64 {
         let random = |stream: u64, count: usize| {
             usize::try_from(xxh3_64(&(index * 8 + stream).to_le_bytes()) % count as u64).unwrap()
