@@ -83,4 +83,5 @@ class InstallationTest(unittest.TestCase):
             self.assertEqual((program.wait(PATIENCE), node.call("GETDEL", "invoice:7")), (0, "paid"))
             events = node.call("QHISTORY", "{images}jobs", "OUTCOME", "done")[1]
             self.assertEqual([fields(event)["result"] for event in events], ["json:6"] * runs)
+            self.assertEqual(node.call("KEYS", "*"), [])
             self.assertEqual(node.call("QFORGET", "{images}jobs", "OLDER", "0"), 1)
