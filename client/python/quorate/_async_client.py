@@ -78,7 +78,7 @@ from ._tenants import TenantInfo, tenant_info
 from ._transaction import (
     PublishOptions,
     Transaction,
-    check_values,
+    check_for_commit,
     exec_replies,
     exec_request,
     is_empty,
@@ -169,7 +169,7 @@ class AsyncClient:
         Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. That is also
         raised if a command fails on the value of its key, such as `increment` of a text.
         """
-        check_values(transaction, self._core.values)
+        check_for_commit(transaction, self._core.values)
         if not transaction._tasks:
             return await self._commit(transaction, strict=not self._core.allows_partial_commits)
         checks = await self._core.setups.before_write(
@@ -412,7 +412,7 @@ class AsyncClient:
         """Returns a shared lock, as `lock` does. Its holders are the members of a service.
 
         Observers see `address`, which may be any text. If the lock is lost, the client restores
-        the membership until it is released; `lost` stays true.
+        the membership until it is released; `lost` stays true, but the release raises no error.
         """
         return AsyncLock(self._core, self._timeout, name, ttl=ttl, wait=0, shared=True, address=word(address))
 

@@ -249,7 +249,10 @@ def transaction_with(values: ValuePolicy | None) -> Transaction:
     return transaction
 
 
-def check_values(transaction: Transaction, values: ValuePolicy) -> None:
+def check_for_commit(transaction: Transaction, values: ValuePolicy) -> None:
+    """Only the transaction of a job reaches an application with a policy of its own."""
+    if transaction._values:
+        raise UsageError("the worker commits job.transaction when the handler returns; remove this commit")
     for use, change in transaction._changes:
         values.apply(use, change)
 

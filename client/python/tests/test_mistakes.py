@@ -180,6 +180,16 @@ class ClientLockTest(MistakeTest):
         worker.run_until_empty()
         self.assertEqual(self.q.get(self.name), b"1")
 
+    def test_a_handler_cannot_commit_its_transaction_a_second_time(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            job.transaction.increment(self.name)
+            self.assertRaisesRegex(quorate.UsageError, "the worker commits", self.q.commit, job.transaction)
+
+        self.q.publish(self.name, "")
+        worker.run_until_empty()
+        self.assertEqual(self.q.get(self.name), b"1")
+
     def test_a_returned_error_or_transaction_makes_a_dead_letter(self) -> None:
         for value, advice in (quorate.Postpone(1), "raise it"), (quorate.Transaction(), "job.transaction"):
             job_id = self.q.publish(self.name, "")
