@@ -154,7 +154,8 @@ class AsyncLock:
             if not is_answered:
                 self._release_in_background(lease)
                 self._end_turn(lease, unlock)
-        if loss is not None:
+        # A membership protects no work, and the client has restored it.
+        if loss is not None and self._terms.role is not Role.MEMBER:
             raise LockLostError(f"the lock {self._name!r} was lost: {loss}")
 
     async def wait_lost(self, timeout: Duration = math.inf) -> bool:

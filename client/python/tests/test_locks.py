@@ -107,6 +107,13 @@ class LocksTest(NodeTest):
             new.release()
             self.assertIn(quorate.Member("a", old.token), self.q.members(self.name))
 
+    def test_a_member_that_was_restored_leaves_without_an_error(self) -> None:
+        with self.q.join(self.name, "a") as member:
+            self.cluster.call("LOCKFORCE", self.name)
+            self.assertTrue(member.wait_lost(PATIENCE))
+            poll("the restored membership", lambda: self.q.members(self.name))
+        poll("the departure", lambda: not self.q.members(self.name))
+
     def test_members_without_an_address_are_counted(self) -> None:
         with self.q.join(self.name, ""), self.q.join(self.name, ""):
             self.assertEqual(len(self.q.members(self.name)), 2)

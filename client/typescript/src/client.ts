@@ -609,7 +609,8 @@ export class Client {
    * `address`, which may be any text.
    *
    * After a loss, the client joins again as soon as it can, but the returned lock stays lost. For a
-   * valid token, call `join` again with the same address, which replaces the lost membership.
+   * valid token, call `join` again with the same address, which replaces the lost membership. The
+   * release of a lost membership throws no error.
    */
   async join(name: string, address: string, options: JoinOptions = {}): Promise<Lock> {
     checkJoin(options);

@@ -1,6 +1,7 @@
 // A held lock, as its holder sees it.
 
 import { checkCall } from "./arguments.js";
+import { LockLostError } from "./errors.js";
 import type { LockLease, LockTable } from "./lock-table.js";
 import type { CallOptions, Fence } from "./options.js";
 
@@ -17,12 +18,13 @@ export class Lock implements Fence {
   readonly owner: string;
   readonly #table: LockTable;
   readonly #lease: LockLease;
-  readonly #onRelease: (() => void) | undefined;
+  /** Is set for a membership. */
+  readonly #leave: (() => void) | undefined;
   #isReleased = false;
 
   /** @internal */
-  constructor(table: LockTable, lease: LockLease, onRelease?: () => void) {
-    this.#onRelease = onRelease;
+  constructor(table: LockTable, lease: LockLease, leave?: () => void) {
+    this.#leave = leave;
     this.name = lease.name;
     this.token = lease.token;
     this.owner = lease.owner;
@@ -59,8 +61,13 @@ export class Lock implements Fence {
     checkCall(options);
     if (this.#isReleased) return;
     this.#isReleased = true;
-    this.#onRelease?.();
-    await this.#table.release(this.#lease, options);
+    this.#leave?.();
+    try {
+      await this.#table.release(this.#lease, options);
+    } catch (error) {
+      // A membership protects no work, and the client has restored it.
+      if (!(this.#leave && error instanceof LockLostError)) throw error;
+    }
   }
 
   /** Calls `release`, at the end of the block of `await using`. */

@@ -191,11 +191,12 @@ nodeTest("a member returns, and is listed once if it joins again", async ({ q, n
   await q.call("LOCKFORCE", [name]);
   await untilLock(1, 0);
   const second = await q.join(name, "here", { ttl: 600_000 });
-  await assert.rejects(first.release(), { name: "LockLostError" });
+  assert(first.lost);
+  await first.release();
   assert.deepEqual(await q.members(name), [{ address: "here", token: second.token }]);
   await q.call("LOCKFORCE", [name]);
   await untilLock(1, 0);
-  await assert.rejects(second.release(), { name: "LockLostError" });
+  await second.release();
   await untilLock(0, 0);
 });
 

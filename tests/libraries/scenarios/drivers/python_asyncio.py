@@ -94,12 +94,9 @@ async def campaign(stop: asyncio.Event, name: str, address: str, ttl_ms: str) ->
 
 
 async def join(stop: asyncio.Event, name: str, address: str, ttl_ms: str) -> None:
-    try:
-        async with q.join(name, address, ttl=int(ttl_ms) / 1000):
-            report("joined", name)
-            await stop.wait()
-    except quorate.LockLostError:
-        pass
+    async with q.join(name, address, ttl=int(ttl_ms) / 1000):
+        report("joined", name)
+        await stop.wait()
 
 
 async def handle(stop: asyncio.Event, topic: str, handlers: str, lease_ms: str, limit_ms: str) -> None:

@@ -92,12 +92,9 @@ def campaign(stop: threading.Event, name: str, address: str, ttl_ms: str) -> Non
 
 
 def join(stop: threading.Event, name: str, address: str, ttl_ms: str) -> None:
-    try:
-        with q.join(name, address, ttl=int(ttl_ms) / 1000):
-            report("joined", name)
-            stop.wait()
-    except quorate.LockLostError:
-        pass
+    with q.join(name, address, ttl=int(ttl_ms) / 1000):
+        report("joined", name)
+        stop.wait()
 
 
 def handle(stop: threading.Event, topic: str, handlers: str, lease_ms: str, limit_ms: str) -> None:

@@ -58,7 +58,7 @@ const activities = {
     const lock = await q.join(name, address, { ttl: Number(ttl) });
     report("joined", name);
     await aborted(stop);
-    await lock.release().catch(ignoreLoss);
+    await lock.release();
   },
 
   async handle(stop, topic, ...numbers) {
