@@ -20,6 +20,7 @@ from ._broadcasts import LiveQueue, Subscriptions, channel_of, pattern_of
 from ._deliveries import Deliveries, Prefetch
 from ._envelope import Envelope, delay_of, encode
 from ._rejections import present_reason
+from ._revocations import expire_waiting_tasks, note_waiting_task, revoked_ids
 from ._settings import Settings, shared_client
 from ._time_limit import OutageError, TimeLimit
 from ._warnings import warn_of_ignored
@@ -68,6 +69,7 @@ class Channel(virtual.Channel):
     # Publishing
 
     def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **_: Any) -> None:
+        revoked = revoked_ids(exchange or "", message)
         message["body"], encoding = self.encode_body(message["body"], self.body_encoding)
         message["properties"]["body_encoding"] = encoding
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
@@ -80,25 +82,28 @@ class Channel(virtual.Channel):
             log.warning("a message is dropped, because %s", unbound)
         # As on Redis, 0 comes first.
         body, priority = encode(message), self._get_message_priority(message, reverse=True)
-        reached = []
+        delay = delay_of(message)
+        reached: dict[str, int] = {}
         try:
             if queues is None:
                 limit.client.call("PUBLISH", channel_of(self._prefix, exchange, routing_key or ""), body)
+                expire_waiting_tasks(limit, self._prefix, revoked)
             for queue in queues or ():
-                limit.client.publish(
-                    self._prefix + queue, body, priority=priority, delay=delay_of(message) or None
-                )
-                reached.append(queue)
+                topic = self._prefix + queue
+                reached[queue] = limit.client.publish(topic, body, priority=priority, delay=delay or None)
         except (UnavailableError, InDoubtError, RefusedError) as error:
             # kombu publishes again after an UnavailableError, but not after an OperationalError.
             if reached:
-                raise OperationalError(f"only the queues {reached} have the message: {error}") from error
+                raise OperationalError(
+                    f"only the queues {list(reached)} have the message: {error}"
+                ) from error
             is_full = isinstance(error, RefusedError) and error.code in ("OOM", "QFULL")
             if is_full or isinstance(error, InDoubtError):
                 raise OperationalError(str(error)) from error
             if isinstance(error, UnavailableError):
                 raise OutageError(str(error)) from error
             raise
+        note_waiting_task(self._client, self._prefix, message, delay, reached)
 
     def _route(self, limit: TimeLimit, exchange: str, routing_key: str) -> set[str] | None:
         """Returns the queues for a message, or None if the exchange is live."""

@@ -202,6 +202,18 @@ class FeatureTest(unittest.TestCase):
             self.assertRaises(TaskRevokedError, result.get, PATIENCE)
         self.assertEqual(self.site.runs("revoked"), [])
 
+    def test_a_revoked_task_with_a_late_eta_is_discarded_by_a_worker_that_has_missed_the_revoke(self):
+        revoked, kept = (
+            self.task("note", 1, name).apply_async(countdown=86_400, queue="reminders")
+            for name in ("late and revoked", "late and kept")
+        )
+        self.app.control.revoke([revoked.id, "unknown"], destination=["celery@elsewhere"])
+        self.assertEqual([self.site.count(field, "reminders") for field in ("ready", "delayed")], [1, 1])
+        self.app.control.add_consumer("reminders")
+        self.assertRaises(TaskRevokedError, revoked.get, PATIENCE)
+        self.site.wait_for_count("messages", 1, "reminders")
+        self.assertEqual((self.site.runs("late and revoked"), kept.state), ([], "PENDING"))
+
     def test_a_monitor_gets_events(self):
         seen = []
 
