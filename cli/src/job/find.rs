@@ -13,7 +13,7 @@ use super::children::parent_cell;
 use super::events::suggest_history;
 use super::values::result_cell;
 use crate::cells::{self, name_in};
-use crate::error::CliError;
+use crate::error::{CliError, REFUSED};
 use crate::fields::bytes_in;
 use crate::hints::Hints;
 use crate::job_arguments::JobSearch;
@@ -42,8 +42,24 @@ pub(super) async fn run(
     let found = search(client, args).await?;
     if screen.is_json() {
         screen.value(&to_json(&found));
-        return Ok(());
+    } else {
+        print(screen, hints, args, &found);
     }
+    // A script would conclude that no such job exists.
+    if found.hits.is_empty() && is_incomplete(&found) {
+        return Err(CliError::new(
+            REFUSED,
+            "the search is incomplete, so a matching job may exist all the same",
+        ));
+    }
+    Ok(())
+}
+
+fn is_incomplete(found: &Found) -> bool {
+    found.has_more || found.has_more_topics || !found.unfinished.is_empty()
+}
+
+fn print(screen: &Screen, hints: &Hints<'_>, args: &JobSearch, found: &Found) {
     let names = heading(&[
         "time", "topic", "id", "state", "parent", "name", "tenant", "key", "body", "result", "reason",
     ]);
@@ -53,10 +69,10 @@ pub(super) async fn run(
     if args.since > Some(now_ms()) {
         screen.note(&format!("--since is in the future: {}", cells::time(args.since)));
     }
-    if let Some(cursor) = next_cursor(&found) {
+    if let Some(cursor) = next_cursor(found) {
         suggest_next_page(hints, args, &cursor);
     }
-    note_limits(screen, &found);
+    note_limits(screen, found);
     if let Some(first) = found.without_history.first() {
         let topics = listed(Vec::from_iter(&found.without_history));
         suggest_history(hints, &format!("finished jobs are not recorded in {topics}"), first);
@@ -70,7 +86,6 @@ pub(super) async fn run(
             hints.suggest("if that is the name of a job", "job find", &[], &[("name", pattern)]);
         }
     }
-    Ok(())
 }
 
 async fn search(client: &Client, args: &JobSearch) -> Result<Found, Error> {
@@ -179,7 +194,7 @@ fn to_json(found: &Found) -> Value {
     let unfinished = found.unfinished.iter().map(|(topic, why)| json!({ "topic": name(topic), "why": why }));
     json!({
         "jobs": Vec::from_iter(found.hits.iter().map(hit)),
-        "more": found.has_more || found.has_more_topics || !found.unfinished.is_empty(),
+        "more": is_incomplete(found),
         "cursor": next_cursor(found).as_ref().map(name),
         "topics": found.topics,
         "unfinished": Vec::from_iter(unfinished),

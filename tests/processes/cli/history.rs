@@ -74,14 +74,15 @@ fn a_search_says_where_it_has_stopped() {
         client.ask(&format!("PUB t{number} x"));
         client.ask("PUB big x");
     }
-    for (search, note) in [
-        ("t10* --count 2", "more jobs match"),
-        ("--key none", "covered only 1000 topics"),
-        ("big", "stopped early in big: over 1,000 jobs match"),
-        ("t100 --timeout 0", "stopped early in t100: the time of the search is over"),
+    // Without a job to show, the exit code must not suggest that none exists.
+    for (search, code, note) in [
+        ("t10* --count 2", 0, "more jobs match"),
+        ("--key none", 1, "covered only 1000 topics"),
+        ("big", 0, "stopped early in big: over 1,000 jobs match"),
+        ("t100 --timeout 0", 1, "stopped early in t100: the time of the search is over"),
     ] {
         let output = quorate(&cluster, &format!("job find {search}"));
-        assert!(output.code == Some(0) && output.err.contains(note), "{output:?}");
+        assert!(output.code == Some(code) && output.err.contains(note), "{output:?}");
         assert!(quorate(&cluster, &format!("-o json job find {search}")).out.contains(r#""more":true"#));
     }
 }
