@@ -232,6 +232,8 @@ pub enum LevelChange {
     /// Nodes mark the writes that a client may have repeated, so a leader can answer the others
     /// without a log entry if they change nothing.
     UnchangedWritesUnlogged,
+    /// The cursor of SCAN reveals no key outside the literal prefix of its pattern.
+    ScanCursorsPrivate,
 }
 
 impl LevelChange {
@@ -323,6 +325,7 @@ impl LevelChange {
             | Self::HashPages
             | Self::HashFieldsSelected
             | Self::UnchangedWritesUnlogged
+            | Self::ScanCursorsPrivate
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

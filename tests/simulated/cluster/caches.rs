@@ -68,6 +68,30 @@ fn a_page_of_scan_with_a_pattern_examines_many_keys() {
 }
 
 #[test]
+fn the_cursors_of_a_prefix_do_not_depend_on_other_names() {
+    let (mut cluster, client) = filled(1);
+    assert_eq!(cluster.ask(client, &format!("MSET{}", numbered(0..20, " own:# v"))), ["OK"]);
+    let pages = |cluster: &mut ThreadCluster, count: usize| {
+        let (mut cursors, mut found) = (vec!["0".to_owned()], 0);
+        while let Some(cursor) = cursors.last().filter(|cursor| cursors.len() == 1 || *cursor != "0") {
+            cluster.send(client, &format!("SCAN {cursor} MATCH own:* COUNT {count}"));
+            let page = cluster.read(client);
+            found += page.elements()[1].elements().len();
+            cursors.push(page.elements()[0].text());
+        }
+        assert_eq!(found, 20, "COUNT {count}");
+        cursors
+    };
+    let before = [1, 1000].map(|count| pages(&mut cluster, count));
+    for first in (0..KEYS).step_by(KEYS_PER_COMMAND_MAX) {
+        let numbers = first..first + KEYS_PER_COMMAND_MAX;
+        cluster.ask(client, &format!("DEL{}", numbered(numbers.clone(), " k#")));
+        assert_eq!(cluster.ask(client, &format!("MSET{}", numbered(numbers, " secret:# v"))), ["OK"]);
+    }
+    assert_eq!([1, 1000].map(|count| pages(&mut cluster, count)), before);
+}
+
+#[test]
 fn a_full_cache_costs_no_durable_key() {
     let mut cluster = ThreadCluster::start_with(Setup { shards: 1, ..Setup::default() }, |config| {
         (config.store_memory, config.store_evicts) = (100_000, true);

@@ -6,6 +6,10 @@
 //! calls. The cursor has room for only the upper bits of the hash. Keys whose hashes agree in these
 //! bits are returned in one call.
 //!
+//! Invariant: no key outside the literal prefix of the pattern decides where a page ends. The user
+//! may have the right only to that prefix, and could compare the cursor with the hash of a guessed
+//! name. So a range of hashes, and not a count, limits how many other keys a page passes.
+//!
 //! Subtlety: to match a name with a pattern that has many stars may take many comparisons.
 //! They are counted, and a call of SCAN ends early if there are too many. A call exceeds this
 //! limit only if the hashes of many keys agree in these bits, because it must return them all.
@@ -14,10 +18,10 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{MATCH_WORK, NAME_MAX, PAGE_BYTES, SCANNED_KEYS_MAX};
 use quorate_protocol::op::{Cursor, KeyType, Scan, ScanScope};
-use quorate_protocol::pattern::matches_pattern;
+use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Keys;
@@ -49,12 +53,23 @@ impl Keys {
     /// Returns the names of a page, and the next cursor if this shard has further keys.
     fn page(&self, op: &Scan, from: Cursor, time: u64, level: FeatureLevel) -> (Reply, Option<u64>) {
         let ScanScope { database, only } = op.scope.unwrap_or_default();
-        let rows = self.spaces[database].search_from(from.hash).take_while(|_| !op.none);
-        let (mut names, mut work, mut last, mut next) = (Vec::new(), MATCH_WORK, None, None);
+        let (space, number) = (&self.spaces[database], |hash| Cursor { hash, ..from }.number(level));
+        let pattern = op.pattern.as_ref().filter(|_| level.has(LevelChange::ScanCursorsPrivate));
+        let prefix = pattern.map(literal_prefix).unwrap_or_default();
+        let end = if prefix.is_empty() || op.none {
+            None
+        } else {
+            end_of_range(from.hash, space.len()).map(number)
+        };
+        let rows = space
+            .search_from(from.hash)
+            .take_while(|row| !op.none && end.is_none_or(|end| number(row.hash()) < end))
+            .filter(|row| row.name().starts_with(&prefix));
+        let (mut names, mut work, mut last, mut next) = (Vec::new(), MATCH_WORK, None, end);
         // Short names do not count, so that their pages are the same at all feature levels.
         let mut long_name_bytes = 0;
         for (examined, row) in (0..).zip(rows) {
-            let cursor = Some(Cursor { hash: row.hash(), ..from }.number(level));
+            let cursor = Some(number(row.hash()));
             let is_full = names.len() >= op.count as usize || long_name_bytes >= PAGE_BYTES;
             if (is_full || examined >= SCANNED_KEYS_MAX || work == 0) && last != cursor {
                 next = cursor;
@@ -72,4 +87,13 @@ impl Keys {
         let mut joined = Bytes::from(names.concat());
         (Reply::Array(names.iter().map(|name| Reply::Bulk(joined.split_to(name.len()))).collect()), next)
     }
+}
+
+/// Returns the end of a range of hashes that begins at `from`, and has about `SCANNED_KEYS_MAX` of
+/// so many keys. Returns `None` if the range reaches the last hash.
+fn end_of_range(from: u64, keys: usize) -> Option<u64> {
+    let ranges = (keys as u64).div_ceil(SCANNED_KEYS_MAX.into()).max(1);
+    // A cursor has only the upper bits, so without this rounding, a tiny range would be left over.
+    let last = from.checked_add((u64::MAX / ranges) | u64::from(u32::MAX))?;
+    last.checked_add(1)
 }
