@@ -12,7 +12,7 @@ use crate::log_replay::Step;
 
 macro_rules! paths {
     ($($path:ident,)+) => {
-        /// A way in which data goes. docs/concepts/deletions.md describes each.
+        /// A way in which data goes. docs/concepts/deletions.md describes them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Path { $($path,)+ }
 
