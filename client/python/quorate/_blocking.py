@@ -3,6 +3,7 @@
 import copy
 import functools
 import os
+import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
@@ -12,7 +13,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack, cast
 from ._app.workers import AsyncTaskWorker, AsyncWorker
 from ._arguments import Duration, Name, Value
 from ._async_client import AsyncClient
-from ._errors import UsageError
+from ._errors import Error
 from ._io.threads import ThreadRuntime, run
 from ._jobs.handle import AsyncJobHandle
 from ._locks import AsyncLock
@@ -73,6 +74,9 @@ class _WatchedExit:
     shows that the block is over, because a variable or the traceback may keep the lock's object.
     """
 
+    # Other threads may use the same lock between the lookup of `__exit__` and `__enter__`.
+    _of_thread = threading.local()
+
     def __init__(self, method: Any) -> None:
         self._method = method
 
@@ -80,8 +84,15 @@ class _WatchedExit:
         if lock is None:
             return self._method
         bound = functools.partial(self._method, lock)
-        lock._exit = weakref.ref(bound)
+        self._of_thread.exit = weakref.ref(bound)
         return bound
+
+    @classmethod
+    def take(cls, lock: Lock) -> weakref.ref[Any]:
+        """Returns the `__exit__` of the statement that is entering the lock, or else the lock."""
+        latest: weakref.ref[Any] | None = vars(cls._of_thread).pop("exit", None)
+        bound = latest and latest()
+        return latest if latest and bound and bound.args[0] is lock else weakref.ref(lock)
 
 
 def _watched_exit(method: T) -> T:
@@ -95,8 +106,6 @@ class Lock:
     a time, so each thread creates its own.
     """
 
-    _exit: weakref.ref[Any] | None = None
-
     def __init__(self, inner: AsyncLock) -> None:
         self._inner = inner
 
@@ -104,15 +113,17 @@ class Lock:
         return repr(self._inner)
 
     def __enter__(self) -> Lock:
+        holder = _WatchedExit.take(self)
         self._inner._drop_if_orphaned()
         was_in_use = self._inner._is_in_use
         try:
             run(self._inner.__aenter__())
-            self._inner._tie_to((self._exit and self._exit()) or self)
+            self._inner._tie_to(holder() or self)
             return self
         except BaseException as error:
-            # A signal handler can raise after the grant.
-            if not was_in_use and not isinstance(error, UsageError):
+            # A signal handler can raise after the grant. After our own errors, the object is free,
+            # and may serve another thread already.
+            if not was_in_use and not isinstance(error, Error):
                 self._inner._drop()
             raise
 
@@ -122,8 +133,9 @@ class Lock:
     ) -> None:
         try:
             run(self._inner.__aexit__(kind, error, traceback))
-        except BaseException:
-            self._inner._drop()
+        except BaseException as interruption:
+            if not isinstance(interruption, Error):
+                self._inner._drop()
             raise
 
     @property

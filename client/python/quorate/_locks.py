@@ -96,15 +96,10 @@ class AsyncLock:
         with self._core.transport.runtime.mutex:
             if self._is_in_use and self._terms.job is not None:
                 raise UsageError(
-                    "Call job.lock without `with` or `acquire`: it holds the lock until the job commits. "
-                    "Until then, this lock object is in use; create one for each thread or task "
-                    "only if you use the client's `lock`"
+                    "call job.lock without `with` or `acquire`: it holds the lock until the job commits"
                 )
             if self._is_in_use:
-                raise UsageError(
-                    "this lock object is in use; create one for each thread or task. "
-                    "Call job.lock without `with` or `acquire`: it holds the lock until the job commits"
-                )
+                raise UsageError("this lock object is in use; call `lock` again in each thread or task")
             self._acquiring_pid, self._lease = os.getpid(), None
         try:
             until = clock() + self._wait

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import threading
 import time
 import unittest
 
@@ -89,6 +90,27 @@ class LocksTest(NodeTest):
                 with self.assertRaisesRegex(quorate.UsageError, "in use"):
                     a.acquire()
             self.assertTrue(waiting.result(PATIENCE))
+
+    def test_a_thread_that_is_refused_a_shared_object_leaves_its_holder_alone(self) -> None:
+        lock, may_end = self.q.lock(self.name, wait=PATIENCE), threading.Event()
+
+        def hold():
+            with lock:
+                may_end.wait(PATIENCE)
+                return lock.lost
+
+        with self.q.lock(self.name):
+            holding = in_thread(hold)
+            self.wait_for_lock(holding=1, waiting=1)
+            # As `with` does, for a thread that is slow to enter.
+            exit_of_refused = lock.__exit__
+        poll("the grant", lambda: not lock.lost)
+        self.assertFalse(self.q.lock(self.name, wait=0).acquire())
+        self.assertRaisesRegex(quorate.UsageError, "in use", lock.__enter__)
+        del exit_of_refused
+        self.assertRaisesRegex(quorate.UsageError, "in use", lock.__enter__)
+        may_end.set()
+        self.assertFalse(holding.result(PATIENCE))
 
     def test_leaders_and_members_show_their_addresses(self) -> None:
         self.assertIsNone(self.q.leader(self.name))

@@ -228,8 +228,7 @@ class SafetyTest(TaskTest):
                 pass
 
         jobs.submit(1)
-        advice_first = "^Call job.lock without `with`.*this lock object is in use; create one for each"
-        self.assertRaisesRegex(quorate.UsageError, advice_first, worker.run_until_empty)
+        self.assertRaisesRegex(quorate.UsageError, "^call job.lock without `with`", worker.run_until_empty)
 
     def test_an_unreadable_value_fails_the_delivery_and_runs_nothing_again(self) -> None:
         def deploy(kind):
