@@ -164,6 +164,8 @@ def set_words(
     if if_version is None:
         raise TypeError("if_version must be an int, not None; a missing key has the version 0")
     words = [b"SET", word(key), word(value), *time_option(b"PX", "ttl", ttl)]
+    if words[3:] == [b"PX", b"0"]:
+        raise UsageError("ttl must be above 0; omit it for a key that does not expire")
     if if_version is not OMITTED:
         words += option(b"IFVER", if_version)
     if if_value is not OMITTED:
@@ -207,4 +209,6 @@ def header_options(headers: Mapping[str, Value]) -> list[bytes]:
 
 
 def fence_option(fence: Fence | None) -> list[bytes]:
+    if isinstance(fence, str | bytes | int):
+        raise TypeError(f"fence must be the lock itself, not its name or token: {fence!r}")
     return [] if fence is None else [b"FENCE", word(fence.name), word(fence.token)]

@@ -646,6 +646,8 @@ class AsyncClient:
         words += count_and_time_option(b"HISTORY", "events", history)
         words += limit_option(b"MAXCRASHES", max_crashes) + lifetime_option(b"DEADTTL", "dead_ttl", dead_ttl)
         if backoff is not None:
+            if not isinstance(backoff, Iterable):
+                raise TypeError(f"backoff must be a list of delays, such as [{backoff!r}]")
             # The cluster takes 0 for "not set", and a worker would then choose its own delays.
             delays = [millis("backoff", seconds("backoff", delay) or 0.001) for delay in backoff]
             words += [b"BACKOFF", *(delays or [b"0"])]

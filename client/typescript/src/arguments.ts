@@ -82,6 +82,7 @@ export function checkFunction(what: string, value: unknown): void {
 
 export function count(what: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 1) return value;
+  if (typeof value === "string") throw new TypeError(`${what} must be a number, not a string`);
   throw new UsageError(`${what} must be a positive integer, not ${value}`);
 }
 

@@ -388,6 +388,7 @@ export class Transaction {
 
 export function setWords(key: Key, value: Value, options: SetOptions): Word[] {
   const words = ["SET", word(key), word(value)];
+  if (options.ttl === 0) throw new UsageError("ttl must be above 0; omit it for a key that does not expire");
   addTime(words, "PX", "ttl", options.ttl);
   checkDefined(options, "ifVersion", "a missing key has the version 0. To write in any case");
   checkDefined(options, "ifValue", "null stands for a missing key. To write in any case");
