@@ -35,7 +35,7 @@ nodeTest(
       [() => q.setMany([null]), /must be a pair/],
       [() => q.getOrCompute(name, assert.fail, { ttl: 0 }), /ttl must be more than 0/],
       [() => q.set(name, "v", { ttl: 0 }), /omit it/],
-      [() => q.rateLimit(name, "3", 1000), /must be a number, not a string/],
+      [() => q.rateLimit(name, "3", { per: 1000 }), /must be a number, not a string/],
       [() => q.getOrCompute(name, () => undefined), /not undefined/],
     ]) {
       await assert.rejects(call, message);
