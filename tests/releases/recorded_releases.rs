@@ -20,7 +20,7 @@ use quorate_harness::releases::{
 };
 use quorate_harness::users::{PASSWORD, log_in};
 use quorate_harness::{Cluster, binary, quorate};
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Response, Work};
@@ -141,7 +141,12 @@ fn a_recorded_log_contains_every_command_of_its_level() {
             assert!(!is_missing, "the log of {release} lacks {tag}: {op:?}; a new command needs a new level");
         }
         for (tag, work) in variants::<Work>("Work") {
-            let is_exempt = |work: &Work| work.is_read() || work.level() > level;
+            let is_retired = |work: &Work| match work {
+                Work::DropEvents(_) => level.has(LevelChange::EventsKept),
+                Work::SetClock(_) => level.has(LevelChange::DowntimeCounted),
+                _ => false,
+            };
+            let is_exempt = |work: &Work| work.is_read() || work.level() > level || is_retired(work);
             let is_missing = !work.as_ref().is_ok_and(is_exempt) && !works.contains(&tag);
             assert!(!is_missing, "the log of {release} lacks {tag}: {work:?}");
         }
@@ -208,8 +213,8 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
 /// Checks the data at the lowest level that it can have, and in a second copy after the rise to the
 /// newest level, a snapshot and a restart. `prepare` creates the data directory from the files.
 fn assert_data_is_whole(replies: &str, lowest: u64, prepare: impl Fn(&Path) -> std::path::PathBuf) {
-    for (release, _) in RELEASES {
-        let files = unpack(release, "directory");
+    for (release, level) in RELEASES {
+        let (files, lowest) = (unpack(release, "directory"), lowest.max(level.0.into()));
         let flags = ["--max-feature-level", &lowest.to_string()];
         let cluster = start_recorded(binary(), &prepare(files.path()), &flags);
         assert_recorded_replies(&cluster, &files.path().join(replies));

@@ -1,7 +1,7 @@
 //! The clock: the only module that reads the time.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
@@ -53,8 +53,10 @@ pub fn wall() -> (u64, u64) {
     (micros / 1_000_000, micros % 1_000_000)
 }
 
+/// Unlike rustix, the standard library asks libc, so tests/tools/record can set this clock.
 fn wall_us() -> u64 {
-    SIMULATED.get().map_or_else(|| micros(&clock_gettime(ClockId::Realtime)), |now| now.wall * 1000)
+    let real = || UNIX_EPOCH.elapsed().map_or(0, |time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+    SIMULATED.get().map_or_else(real, |now| now.wall * 1000)
 }
 
 fn micros(time: &Timespec) -> u64 {

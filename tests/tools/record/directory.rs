@@ -7,15 +7,27 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use quorate_harness::releases::{copy_directory, restore_recorded, start_recorded};
+use quorate_harness::releases::{copy_directory, plan_recorded, restore_recorded, start_recorded};
 use quorate_harness::{Client, Cluster, Scratch, binary, poll, quorate_command, run};
 
-/// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
+/// 30 days, in milliseconds.
 const LONG: u64 = 2_592_000_000;
+
+/// Starts a node whose wall clock is in the year 2090. Otherwise the time for which the files lie
+/// in the repository would count as downtime, and their data would expire.
+fn start_in_the_future(directory: &Path, flags: &[&str]) -> Cluster {
+    let (mut cluster, mut command) = plan_recorded(binary(), directory);
+    command.args(flags).env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    command.envs([("FAKETIME", "@2090-01-01 00:00:00"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
+    cluster.spawn_with(1, command);
+    cluster.wait_for_all_shards(1);
+    assert!(cluster.client(1).ask_all("TIME").contains("37869"), "install the package libfaketime");
+    cluster
+}
 
 pub(crate) fn record(out: &Path) {
     let server = binary();
-    let mut cluster = start_recorded(server, &out.join("directory"), &["--shards", "4"]);
+    let mut cluster = start_in_the_future(&out.join("directory"), &["--shards", "4"]);
     let mut client = cluster.client(1);
     ask(&mut client, "MEMBER SPREAD");
     let mut questions = fill(&mut client, "early");
@@ -41,7 +53,7 @@ fn restart_with_locks(cluster: &mut Cluster, directory: &Path) {
     let mut holder = cluster.client(1);
     (0..8).for_each(|n| drop(ask(&mut holder, &format!("LOCK orphan{n}"))));
     cluster.kill(1);
-    *cluster = start_recorded(binary(), directory, &[]);
+    *cluster = start_in_the_future(directory, &[]);
     poll("the release of the locks", || {
         (cluster.client(1).ask("LOCKS MATCH orphan*") == "(empty)").then_some(())
     });
@@ -123,7 +135,44 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     questions.extend(fill_task(&mut ask, &format!("{{{p}}}:carts")));
     questions.extend(fill_inboxes(&mut ask, &format!("{{{p}}}:plans")));
     questions.extend(fill_crashes(&mut ask, &format!("{{{p}}}:imports")));
+    questions.extend(fill_endings(&mut ask, &format!("{{{p}}}:refunds")));
+    questions.extend(fill_limits(&mut ask, &format!("{{{p}}}:limits")));
     questions
+}
+
+/// Stores an abandoned child, an unread message, a tenant's name, and a result that only its event
+/// has. Returns the commands that show them.
+fn fill_endings(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} DEDUP {LONG} HISTORY 67108864 {LONG}"));
+    let job = ask(format!("PUB {t} refund NAME order TENANT acme"));
+    ask(format!("FETCH {t}"));
+    let child = ask(format!("PUB {t}:kids child PARENT {t} {job}@1 ship"));
+    ask(format!("FETCH {t}:kids"));
+    ask(format!("NACK {t}:kids {child}@1 DEAD"));
+    ask(format!("QWAIT {t} {job}@1 CHILDREN ship"));
+    ask(format!("QSIGNAL {t} {job} late json:1 INBOX"));
+    ask(format!("ACK {t} {job}@1 RESULT json:7 HISTORY ATLEAST {LONG}"));
+    vec![
+        format!("QGET {t} {job} WAIT 1ms RESULT {t}:result:{job}"),
+        format!("QFIND {t} order TENANT acme"),
+        format!("PEEK {t}.dlq"),
+        format!("REDRIVE {t}.dlq"),
+        format!("REDRIVE {t}:kids.dlq"),
+        format!("QRETRY {t}:kids {child}"),
+    ]
+}
+
+/// Stores a bucket of RATELIMIT, and a semaphore whose holders differ in their slots. Returns the
+/// commands that show them.
+fn fill_limits(ask: &mut impl FnMut(String) -> String, name: &str) -> Vec<String> {
+    ask(format!("RATELIMIT {name} 5 {LONG}ms COST 2"));
+    ask(format!("LOCK {name} SLOTS 1 OWNER a TTL {LONG}"));
+    ask(format!("LOCK {name} SLOTS 3 OWNER b TTL {LONG}"));
+    vec![
+        format!("GET {name}"),
+        format!("LOCK {name} SLOTS 2 OWNER c"),
+        format!("LOCK {name} SLOTS 3 OWNER d"),
+    ]
 }
 
 /// Stores a limit of crashes, a suspect, and a dead letter with a lifetime. Returns the commands

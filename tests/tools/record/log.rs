@@ -146,6 +146,8 @@ pub(crate) fn record(out: &Path) {
     let mut cluster = Cluster::plan_secured(1);
     let (_, _) = (cluster.plan_node(), cluster.plan_node());
     cluster.flags = vec!["--store-max-memory", "64k", "--store-eviction", "lru", "--zone", "a"];
+    // Under its lease, a leader would answer the writes that change nothing without a log entry.
+    cluster.flags.extend(["--lease-reads", "off"]);
     start_and_move(&mut cluster);
     add_user(&cluster, "app", "+@all ~* &*");
     let connections = (0..CONNECTIONS).map(|at| Connection::open(&cluster, at)).collect();
@@ -155,6 +157,8 @@ pub(crate) fn record(out: &Path) {
     inbox_and_result(&mut recorder);
     reopen_and_close(&mut recorder);
     crashes_and_dead_letters(&mut recorder, &cluster);
+    nested_locks(&mut recorder);
+    abandoned_child_and_unread_message(&mut recorder);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
@@ -273,7 +277,7 @@ fn reopen_and_close(recorder: &mut Recorder) {
     }
 }
 
-/// Workers vanish with their jobs until both are dead letters, which then expire.
+/// Workers vanish with their jobs until they are dead letters, of which two then expire.
 fn crashes_and_dead_letters(recorder: &mut Recorder, cluster: &Cluster) {
     let has = |recorder: &mut Recorder, topic: &str, text: &str| {
         recorder.status.ask_all(&format!("QINFO {topic}")).contains(text)
@@ -288,8 +292,46 @@ fn crashes_and_dead_letters(recorder: &mut Recorder, cluster: &Cluster) {
         poll("the return of the jobs", || has(recorder, "poison", "unacknowledged: 0\n").then_some(()));
         has(recorder, "poison.dlq", "messages: 2\n").then_some(())
     });
+    // A setting keeps the topic after its last job has gone.
+    recorder.ask_number("QSET isolated LEASE 600000");
+    let alone = recorder.ask_number("PUB isolated job");
+    poll("the death of the job that ran alone", || {
+        recorder.send(1, "FETCH isolated FULL ISOLATE", None);
+        recorder.send(1, &format!("EXTEND isolated {alone} LEASE 600000 ALONE"), None);
+        recorder.connections[1] = Connection::open(cluster, 1);
+        poll("the return of the job", || has(recorder, "isolated", "unacknowledged: 0\n").then_some(()));
+        has(recorder, "isolated.dlq", "messages: 1\n").then_some(())
+    });
     recorder.ask_number("QSET poison.dlq DEADTTL 1");
     poll("the expiry of the dead letters", || has(recorder, "poison.dlq", "messages: 0\n").then_some(()));
+}
+
+/// Two holders each ask for the other's lock, with new owners.
+fn nested_locks(recorder: &mut Recorder) {
+    let [left, right] = ["left", "right"].map(|it| recorder.ask_number(&format!("LOCK {it} OWNER {it}")));
+    recorder.send(1, &format!("LOCK right OWNER inner WAIT 100000 WITHIN left {left}"), None);
+    poll("the waiter", || recorder.status.ask_all("LOCKINFO right").contains("waiting: 1").then_some(()));
+    recorder.send(0, &format!("LOCK left OWNER other WAIT 100000 WITHIN right {right}"), None);
+    assert!(recorder.read_replies(0).failure().is_some(), "the deadlock is reported");
+}
+
+/// A parent stores the failure of its child, and ends without reading its inbox.
+fn abandoned_child_and_unread_message(recorder: &mut Recorder) {
+    let mut ask = |line: &str| recorder.ask_number(line);
+    let parent = ask("PUB refunds p");
+    ask("FETCH refunds");
+    let child = ask(&format!("PUB shipments c PARENT refunds {parent}@1 ship"));
+    for line in [
+        "FETCH shipments",
+        &format!("NACK shipments {child}@1 DEAD"),
+        &format!("QWAIT refunds {parent}@1 CHILDREN ship"),
+        &format!("QSIGNAL refunds {parent} late v INBOX"),
+        &format!("ACK refunds {parent}@1"),
+        "REDRIVE shipments.dlq",
+        "REDRIVE refunds.dlq",
+    ] {
+        ask(line);
+    }
 }
 
 /// A named job reads its inbox, and leaves its result in the history. After QFORGET, a second job
@@ -348,6 +390,7 @@ fn text_commands(recorder: &mut Recorder, cluster: &Cluster) {
         "SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"",
         "EVAL \"return redis.call('incr', KEYS[1])\" 1 scripted",
         "SCRIPT FLUSH",
+        "SET listed 1\nSCAN 0 MATCH lis*\nGETV filled FILL 1s TICKET\nQFIND carts cart TENANT acme",
         "SELECT 1\nSET other v\nFLUSHDB\nSELECT 0",
         "SET watched 1\nGET watched\nWATCH watched\nMULTI\nINCR watched\nPUBLISH channel m\nEXEC",
         "ACL SETUSER other on >0123456789abcdef +@read +lock -get %R~a* &news",
@@ -401,10 +444,8 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
     wait_for(recorder, "MEMBERS", "standing:", 2);
 }
 
-/// On a full node, the leader holds jobs back. This comes last, because a snapshot
-/// would follow the deletion of so much data.
-fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
-    cluster.flags = vec!["--max-memory", "64m", "--zone", "a"];
+fn restart_with_memory(recorder: &mut Recorder, cluster: &mut Cluster, size: &'static str) {
+    cluster.flags = vec!["--max-memory", size, "--zone", "a"];
     [1, 2].into_iter().for_each(|id| cluster.kill(id));
     [1, 2].into_iter().for_each(|id| cluster.spawn(id));
     cluster.wait_ready(1);
@@ -414,6 +455,12 @@ fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
         let mut client = cluster.root(1);
         client.ask("CLIENT ID").parse::<i64>().is_ok_and(|number| number > used).then_some(client)
     });
+}
+
+/// On a full node, the leader holds jobs back, and on an exhausted one it pauses the events. This
+/// comes last, because a snapshot would follow the deletion of so much data.
+fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
+    restart_with_memory(recorder, cluster, "80m");
     let client = &mut recorder.status;
     client.ask_all("QSET full HISTORY 100 600000");
     let jobs: Vec<String> = (0..60).map(|_| client.ask("PUB full job")).collect();
@@ -424,4 +471,11 @@ fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
     assert_eq!(client.ask(&format!("ACK full {}@1", jobs[1])), "1");
     client.ask_all("FETCH full COUNT 2");
     recorder.record_digest();
+    restart_with_memory(recorder, cluster, "64m");
+    // The node may close the connection at any moment, so no reply is read.
+    let mut unfinished = jobs[2..].iter();
+    poll("a job that ends without an event", || {
+        unfinished.next().inspect(|job| recorder.status.send(&format!("QREMOVE full {job}")));
+        cluster.logs().contains("history events were not kept").then_some(())
+    });
 }

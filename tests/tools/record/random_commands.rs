@@ -5,13 +5,14 @@ use quorate_protocol::reply::Reply;
 
 /// In a command, each of these words is replaced by one of its values. `[…]` is left out in half of
 /// the commands.
-const WORDS: [(&str, &[&str]); 12] = [
+const WORDS: [(&str, &[&str]); 13] = [
     ("$key", &["a", "b", "c", "d"]),
     ("$hash", &["h", "h", "i", "a"]),
     ("$value", &["1", "-7", "2.5", "text", "9223372036854775807"]),
     ("$small", &["0", "1", "2", "5"]),
     ("$count", &["1", "2", "3"]),
     ("$ms", &["1", "10", "60", "500", "100000"]),
+    ("$period", &["100ms", "1s", "1h"]),
     ("$date", &["1000", "4102444800"]),
     ("$only", &["NX", "XX", "GT", "LT"]),
     ("$owner", &["ann", "bo", "cy"]),
@@ -95,7 +96,7 @@ const READS: &[&str] = &[
     "HGETV $hash",
     "HKEYS $hash",
     "HVALS $hash",
-    "HSCAN $hash 0[ MATCH $key][ NOVALUES]",
+    "HSCAN $hash 0[ MATCH $key][ COUNT $count][ NOVALUES]",
     "HRANDFIELD $hash $small[ WITHVALUES]",
     "HRANDFIELD $hash[ -$count]",
 ];
@@ -103,7 +104,7 @@ const READS: &[&str] = &[
 /// The commands of locks and queues that a transaction may contain.
 const QUEUEABLE: &[&str] = &[
     "LOCK $lock[ SHARED][ OWNER $owner][ TTL $ms][ NOTIFY]",
-    "LOCK semaphore SLOTS 2 OWNER $owner TTL $ms",
+    "LOCK semaphore SLOTS $count OWNER $owner TTL $ms",
     "UNLOCK $lock[ OWNER $owner]",
     "UNLOCK $token_option",
     "RENEW $token_option[ TTL $ms]",
@@ -119,6 +120,7 @@ const QUEUEABLE: &[&str] = &[
     "FETCH $topic LEASE $ms DETACHED[ WORKER $owner]",
     "ACK $delivery",
     "ACK $attempt RESULT $value[ HISTORY]",
+    "ACK $attempt RESULT $value HISTORY ATLEAST $ms",
     "SET $key $value PX $ms JOB $job",
     "NACK $delivery[ DELAY $ms][ KEEP]",
     "NACK $delivery DEAD[ REASON $value]",
@@ -127,13 +129,18 @@ const QUEUEABLE: &[&str] = &[
     "QSTEP $attempt $key $value",
     "QREMOVE $job[ CHILDREN][ FORGET]",
     "QREMOVE $job DEADCHILDREN",
-    "QRETRY $job[ CHILDREN]",
-    "EXTEND $delivery LEASE $ms",
+    "QRETRY $job[ GROUP g][ CHILDREN]",
+    "EXTEND $delivery LEASE $ms[ ALONE]",
+    "EXTEND $delivery LEASE $ms SHARED",
 ];
 
 const NOT_QUEUEABLE: &[&str] = &[
     "LOCK $lock[ SHARED][ OWNER $owner] TTL $ms WAIT $ms[ STANDBY]",
+    "LOCK $lock OWNER $owner TTL $ms WAIT $ms WITHIN $token",
     "LOCK $downgrade",
+    "RATELIMIT $key 3 $period[ COST $count][ BURST 5]",
+    "RATELIMIT bucket $count 100s",
+    "FETCH $topic[ COUNT $count] LEASE $ms FULL ISOLATE",
     "KEEPALIVE $ms $owner[ $owner]",
     "LOCKFORCE $lock",
     "FETCH $topic[ COUNT $count] BLOCK $ms LEASE $ms[ WORKER $owner]",
@@ -143,6 +150,7 @@ const NOT_QUEUEABLE: &[&str] = &[
     "QSERVE $topic $owner $small[ GROUP g]",
     "QSET $topic LEASE $ms[ MAXDELIVER $count][ BACKOFF $ms $ms][ DEDUP $ms][ KEYLIMIT $count]",
     "QSET $topic HISTORY $count0 $ms",
+    "QSET $topic HISTORY 67108864 100000",
     "QSET $topic DEDUP $ms[ HISTORY $count0 $ms] ATLEAST",
     "QFORGET $topic OLDER $ms",
     "GROUPADD $topic g[ FROM START]",
