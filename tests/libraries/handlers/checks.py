@@ -72,6 +72,8 @@ def _check_log(case: Case) -> Iterator[Fault]:
     """The cluster tells each delivery the failures before it, so each line can be compared."""
     kind = "the log disagrees with the server"
     lines = [event.text for event in case.named("log") if _FAILURE_LOG.search(event.text)]
+    # During a stop nothing counts, but Go's line quotes the error, such as the time limit.
+    lines = [line for line in lines if "quorate: a job will run again" not in line]
     rejections = list(filter(_REJECTION_LOG.search, lines))
     if len(rejections) > (case.final.state == "dead"):
         yield Fault(

@@ -123,7 +123,7 @@ def delete_history() -> None:
 def omit_worker() -> None:
     def fetch(real: Any, source: Source, *args: object, worker: object, **options: object) -> object:
         is_first_plan = source.topic.decode() == json.loads(sys.argv[3])[0]["topic"]
-        return real(source, *args, worker=None if is_first_plan else worker, **options)
+        return real(source, *args, worker=b"unknown" if is_first_plan else worker, **options)
 
     _wrap(Source, "fetch", fetch)
 
@@ -140,8 +140,8 @@ def submit_without_name() -> None:
 
 
 def retry_without_children() -> None:
-    _wrap(AsyncJobHandle, "retry", lambda real, handle, children: real(handle))
+    _wrap(AsyncJobHandle, "retry", lambda real, handle, children: real(handle, children=False))
 
 
 def cancel_without_children() -> None:
-    _wrap(AsyncJobHandle, "cancel", lambda real, handle, children: real(handle))
+    _wrap(AsyncJobHandle, "cancel", lambda real, handle, children: real(handle, children=False))
