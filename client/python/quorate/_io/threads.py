@@ -315,6 +315,10 @@ class ThreadRuntime(Runtime):
                     return
             if is_parked:
                 self._background_event.block_without_timeout()
+            elif self._driver != me and _is_uwsgi_master():
+                # CPython lists the waiters of all locks, on their stacks. A worker would inherit
+                # such an entry without its thread, and crash at the release of another lock.
+                wait_readable([], [], _CALLERS_FIRST)
             elif self._driver != me:
                 self._background_event.block(now + (_DRIVER_GONE_AFTER if has_turn else _CALLERS_FIRST))
             else:

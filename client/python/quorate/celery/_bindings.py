@@ -7,6 +7,7 @@ it has read, and adds that again if the key is missing, or if another process ha
 import json
 import logging
 import threading
+import time
 import uuid
 from collections.abc import Callable
 from typing import NamedTuple
@@ -83,7 +84,11 @@ class Bindings:
             stop.set()
 
     def _check(self, stop: threading.Event) -> None:
-        while not stop.wait(_CHECK_INTERVAL):
+        while True:
+            # A thread that waits for an event in the master of uWSGI would crash its workers.
+            time.sleep(_CHECK_INTERVAL)
+            if stop.is_set():
+                return
             for exchange in list(self._declared):
                 try:
                     self.of(TimeLimit(self._settings), exchange)
