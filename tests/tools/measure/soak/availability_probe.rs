@@ -11,6 +11,7 @@ use quorate_client::reply::Code;
 use quorate_client::{Client, Error, Options, Set};
 use quorate_harness::rng::Rng;
 
+use super::clients::at_any_level;
 use super::clients::pause;
 use super::results::{Ledger, Phase, is_ended_session};
 use crate::shards::key_among;
@@ -26,7 +27,7 @@ const OPTIONS: Options = Options {
 /// shard that does not reply does not delay the probes of the others.
 pub(super) async fn probe(id: usize, address: String, ledger: Arc<Ledger>, rng: Rng) {
     let client = loop {
-        match Client::connect_with([address.clone()], OPTIONS).await {
+        match at_any_level(vec![address.clone()], OPTIONS).connect().await {
             Ok(client) => break client,
             Err(_) if ledger.phase() == Phase::Work => {}
             Err(_) => return,

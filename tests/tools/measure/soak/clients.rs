@@ -82,5 +82,10 @@ pub(super) async fn pause(rng: &mut Rng, range: std::ops::Range<u64>) {
 }
 
 fn connector(addresses: &[String], client_index: usize) -> Connector {
-    Connector::new(addresses_from(addresses, client_index)).prefer_leader(false).options(OPTIONS)
+    at_any_level(addresses_from(addresses, client_index), OPTIONS).prefer_leader(false)
+}
+
+/// A run can begin with the previous release.
+pub(super) fn at_any_level(addresses: Vec<String>, options: Options) -> Connector {
+    Connector::new(addresses).options(options).allow_previous_level()
 }

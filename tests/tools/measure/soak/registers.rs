@@ -13,6 +13,7 @@ use std::time::Duration;
 use quorate_client::{Client, Options, Set};
 use quorate_harness::rng::Rng;
 
+use super::clients::at_any_level;
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};
 use crate::shards::key_among;
@@ -179,7 +180,7 @@ impl Registers {
         let mut client = None;
         while ledger.phase() == Phase::Work {
             if client.is_none() {
-                client = Client::connect_with([address.clone()], options.clone()).await.ok();
+                client = at_any_level(vec![address.clone()], options.clone()).connect().await.ok();
             }
             let register = &self.0[rng.index(self.0.len())];
             let went_well = match &client {
