@@ -38,6 +38,8 @@ use crate::workload::Workload;
 const INTERVALS: u32 = 50;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long the operations in progress may still take after Ctrl-C.
+const LAST_OPERATIONS_IF_INTERRUPTED: Duration = Duration::from_secs(2);
 /// The pause before a client connects again after its connection was lost.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -150,7 +152,13 @@ impl<T: Target> Worker<T> {
         let timer = Timer::new().map_err(|error| error.to_string())?;
         let mut at_ns = self.shared.start_ns + nanos(self.load.warmup);
         while at_ns <= self.shared.end_ns() {
-            timer.sleep_until(at_ns).await.map_err(|error| error.to_string())?;
+            let interval = async { timer.sleep_until(at_ns).await.map_err(|error| error.to_string()) };
+            if let Err(error) = unless_interrupted(interval).await {
+                // A write that is on its way could otherwise come after the clean-up.
+                self.shared.end_by(now_ns());
+                let _ = timeout(LAST_OPERATIONS_IF_INTERRUPTED, clients.join_all()).await;
+                return Err(error);
+            }
             // Sending fails only if the main thread has stopped the measurement, because another
             // thread has failed.
             if self.counts.send(recorder.take()).is_err() {
@@ -271,16 +279,14 @@ fn run_clients<T: Target>(
                 interval,
                 counts: sender.clone(),
             };
-            thread::spawn(move || {
-                LocalSet::new().block_on(&runtime, unless_interrupted(worker.run(subscribers)))
-            })
+            thread::spawn(move || LocalSet::new().block_on(&runtime, worker.run(subscribers)))
         })
         .collect();
     drop(sender);
     let run = collect(workload, load, &shared, interval, &counts, progress);
     drop(counts);
-    for worker in workers {
-        worker.join().map_err(|_| "a thread of the load generator has failed".to_owned())??;
+    for ended in Vec::from_iter(workers.into_iter().map(thread::JoinHandle::join)) {
+        ended.map_err(|_| "a thread of the load generator has failed".to_owned())??;
     }
     let mut run = run?;
     if let Some(probe) = probe {
