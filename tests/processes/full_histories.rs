@@ -110,6 +110,19 @@ fn grow_tree(client: &mut RespClient) -> bool {
     has_grown
 }
 
+/// Returns the number of removed jobs. If the node had room for too many, it follows the advice of
+/// the error.
+fn remove_family(client: &mut RespClient, job: &str) -> usize {
+    let removed = ask(client, &format!("QREMOVE tree {job} CHILDREN"));
+    if !removed.starts_with("-TOOBIG") {
+        return removed.parse().expect(&removed);
+    }
+    let entries = client.ask(["QSTEPS", "tree", job]);
+    let fields = entries.elements().iter().flat_map(|entry| entry.elements().chunks(2));
+    let children = fields.filter(|field| field[0].text() == "id").map(|field| field[1].text());
+    children.map(|child| remove_family(client, &child)).sum::<usize>() + remove_family(client, job)
+}
+
 #[test]
 fn a_tree_without_end_stops_neither_locks_nor_queued_jobs_and_can_be_removed() {
     let (cluster, mut client) = start(1, &[]);
@@ -137,7 +150,6 @@ fn a_tree_without_end_stops_neither_locks_nor_queued_jobs_and_can_be_removed() {
     mail.finished = 100;
     mail.assert_all_events(&mut client);
 
-    let removed = ask(&mut client, &format!("QREMOVE tree {root} CHILDREN"));
-    assert!(removed.parse::<usize>().is_ok_and(|count| count > 200), "{removed}");
+    assert!(remove_family(&mut client, &root) > 200);
     poll("room for keys", || (ask(&mut client, "SET key v") == "OK").then_some(()));
 }
