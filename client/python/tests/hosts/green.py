@@ -56,7 +56,7 @@ with q.lock(name, ttl={LEASE}):
     input("blocked")
 print("released")
 time.sleep(3600)"""
-        self.run_source(source, QUORATE_URL=f"{url},{self.cluster.nodes[0].address}")
+        self.run_source(source, QUORATE_URL=f"{url},{self.cluster.nodes[0].address}?prefer=first")
         self.wait_for("a blocked hub", lambda: "blocked" in self.log())
         proxy.close()
         self.unblock_after_lease()
