@@ -19,6 +19,8 @@ pub(crate) const GUILTY: &str = "each job that crashes its worker dies";
 const GOOD: &str = "good";
 const BAD: &str = "bad";
 const TIME_MAX_US: u64 = 300 * REPORT_US;
+/// A single worker tries one suspect after the other, so each guilty job adds to the time.
+const TIME_PER_GUILTY_US: u64 = 5 * REPORT_US;
 
 struct RunningJob {
     topic: &'static str,
@@ -62,7 +64,8 @@ fn run(cluster: &mut Cluster) -> Result<Outcome, String> {
     let at = cluster.leader(ShardId::FIRST).ok_or("the shard has no leader")?;
     let (option, limit) =
         (cluster.rng.pick(&["MAXCRASHES", "MAXCRASHES", "MAXDELIVER"]), cluster.rng.between(3..5));
-    for (topic, jobs) in [(GOOD, cluster.rng.pick(&[5, 20])), (BAD, cluster.rng.pick(&[1, 10, 40]))] {
+    let (healthy, guilty) = (cluster.rng.pick(&[5, 20]), cluster.rng.pick(&[1, 10, 40]));
+    for (topic, jobs) in [(GOOD, healthy), (BAD, guilty)] {
         cluster.ask(&format!("QSET {topic} {option} {limit} LEASE 600000"))?;
         // A guilty job that arrives later is no suspect yet, so a healthy suspect may follow it.
         let interval_ms = if topic == BAD { cluster.rng.pick(&[0, 700, 1500]) } else { 0 };
@@ -83,7 +86,8 @@ fn run(cluster: &mut Cluster) -> Result<Outcome, String> {
     let orders = [[GOOD, BAD], [BAD, GOOD]];
     let orders = cluster.rng.pick(&[&orders[..1], &orders[1..], &orders[..]]);
 
-    let (deadline_us, mut crashes) = (cluster.world.time + TIME_MAX_US, BTreeMap::new());
+    let deadline_us = cluster.world.time + TIME_MAX_US + guilty * TIME_PER_GUILTY_US;
+    let mut crashes = BTreeMap::new();
     while messages(cluster, BAD)? > 0 && cluster.world.time < deadline_us {
         for worker in &mut workers {
             let order = cluster.rng.pick(orders);
