@@ -126,6 +126,8 @@ class AsyncLock:
     async def release(self) -> None:
         """Releases the lock, if it was acquired. Raises `LockLostError` if it was lost before.
 
+        A membership from `join` raises no such error.
+
         If the cluster cannot be reached, the lock ends with its lease. That is no error, because
         the work was protected to its end. In a forked child, the lock stays with the parent.
         """

@@ -52,7 +52,8 @@ export class Lock implements Fence {
   }
 
   /**
-   * Releases the lock. Throws `LockLostError` if it was lost before. A second call does nothing.
+   * Releases the lock. Throws `LockLostError` if it was lost before, unless it is from `join`.
+   * A second call does nothing.
    *
    * If the cluster cannot be reached, the lock ends with its lease. That is no error, because the
    * work was protected to its end. After a cancellation, the release goes on in the background.
