@@ -217,7 +217,8 @@ impl Order {
         request: &PendingRequest,
         bug: ActiveBug,
     ) -> Result<(), WaitReason> {
-        if let Some(blocking) = self.blocking_before(id, bug) {
+        // A GETPREFIX goes to the new leader of one shard while it still waits in the others.
+        if let Some(blocking) = self.blocking_before(id, bug).filter(|blocking| blocking.request != id) {
             let passes = request.passes_waiting
                 && (blocking.is_confirmed || !blocking.is_on_whole_topic)
                 && !bug.is(Bug::PassingCommandWaits);

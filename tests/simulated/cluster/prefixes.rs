@@ -1,5 +1,5 @@
-//! GETPREFIX with large prefixes and users. `tests/suites/replies/prefixes.txt` has
-//! the replies, and the simulator has the faults.
+//! GETPREFIX with large prefixes, users and new leaders. `tests/suites/replies/prefixes.txt` has
+//! the replies, and the simulator has random faults.
 
 use quorate_protocol::limits::PREFIX_KEYS_MAX;
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
@@ -54,6 +54,29 @@ fn keys_that_expire_together_leave_a_view_together() {
     assert_eq!(first.matches("p/").count(), 20_000);
     let next = cluster.ask_last(client, &format!("GETPREFIX p/ AFTER {} WAIT 1h", revision(&first)));
     assert_eq!(revision(&next), "0000000000000000");
+}
+
+#[test]
+fn a_wait_in_all_shards_follows_one_of_them_to_its_new_leader() {
+    let faults: [fn(&mut ThreadCluster, u64); 3] =
+        [ThreadCluster::stop, ThreadCluster::kill, |cluster, node| cluster.isolate(node, false)];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut cluster = ThreadCluster::start(Setup::new(3, 4));
+        cluster.wait_for_preferred_leaders();
+        let leader = cluster.leader(1).expect("a leader");
+        let (client, follower) = (cluster.connect(leader % 3 + 1), cluster.connect(leader % 3 + 1));
+        let first = cluster.ask_last(follower, "GETPREFIX p/");
+        cluster.send(follower, &format!("GETPREFIX p/ AFTER {} WAIT 1h", revision(&first)));
+        cluster.run_for(100_000);
+
+        fault(&mut cluster, leader);
+        cluster.run_for(5_000_000);
+        let key = format!("p/{}", cluster.tag(1));
+        assert_eq!(cluster.ask_last(client, &format!("SET {key} v")), "OK");
+        cluster.run_for(100_000);
+        let change = cluster.try_read(follower).map(|reply| reply.text());
+        assert!(change.as_ref().is_some_and(|change| change.contains(&key)), "fault {number}: {change:?}");
+    }
 }
 
 #[test]
