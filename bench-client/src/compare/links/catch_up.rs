@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::linked_cluster::{LinkedCluster, POLL_INTERVAL, Replicated, wait_for};
 use crate::clock::now_ns;
-use crate::preparation::write_keys;
+use crate::key_writes::write_keys;
 use crate::system_under_test::Disconnected;
 
 const KEYS: usize = 100;
