@@ -386,7 +386,8 @@ impl NodeSessions {
         if let Some(failure) = reply.failure().filter(|failure| failure.code == Code::Err) {
             router.refuse_session(shard, failure.text.clone());
         }
-        let reason = reply.failure().map(|failure| format!("this node could not open a session: {failure}"));
+        let refusal = reply.failure().filter(|failure| failure.code != Code::InDoubt);
+        let reason = refusal.map(|failure| format!("this node could not open a session: {failure}"));
         // The request is retried several times a second, so each reason is logged once.
         if let Some(reason) = reason.filter(|reason| *reason != self.logged) {
             fx.push(Effect::Log(Level::Warn, reason.clone()));

@@ -47,6 +47,14 @@ pub enum InternalRequest {
     ConfirmUsers(UsersConfirmation),
 }
 
+impl InternalRequest {
+    /// Returns false if a second attempt would outdate the reply to the first. The node then sends
+    /// a new request instead, and so uses only the last reply.
+    pub(super) fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::OpenSession(_) | Self::Renounce)
+    }
+}
+
 /// What a shard must release, because no client can use it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Release {

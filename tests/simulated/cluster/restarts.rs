@@ -39,3 +39,22 @@ fn a_follower_fetches_the_files_that_it_has_missed_and_serves_them_after_a_resta
     let jobs = cluster.call(client, ["FETCH", "jobs", "COUNT", "1000"]);
     assert!(jobs.elements().iter().map(|job| job.elements()[2].text()).eq(bodies), "{jobs:.200}");
 }
+
+#[test]
+fn a_node_keeps_the_session_that_it_opens_over_a_failing_link() {
+    let mut cluster = ThreadCluster::start(Setup { round_trip_us: 20_000, ..Setup::new(3, 1) });
+    cluster.wait_for_preferred_leaders();
+    let leader = cluster.leader(0).expect("a leader");
+    let node = leader % 3 + 1;
+    for cut_us in (0..200_000).step_by(10_000) {
+        cluster.kill(node);
+        cluster.start_node(node);
+        cluster.run_for(cut_us);
+        cluster.cut(node, leader, true);
+        cluster.repair();
+        cluster.wait_ready();
+        cluster.run_for(100_000);
+        let client = cluster.connect(node);
+        assert_eq!(cluster.ask_last(client, "LOCK a; UNLOCK a"), "1", "a cut after {cut_us} µs");
+    }
+}

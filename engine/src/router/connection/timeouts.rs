@@ -106,7 +106,8 @@ impl Connection {
             let may_resend = cause == Cause::NewerTerm
                 || request.client.is_some()
                 || !request.access.is_logged()
-                || matches!(request.kind, Kind::Internal(_) | Kind::Cleanup);
+                || matches!(&request.kind, Kind::Internal(internal) if internal.is_repeatable())
+                || matches!(request.kind, Kind::Cleanup);
             let patience_us = request.wait_us.saturating_add(no_reply_us);
             let (is_ordered, is_blocking) = (self.order.is_ordered, self.order.is_blocking(id));
             for part in &mut request.parts {
