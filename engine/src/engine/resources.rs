@@ -213,6 +213,12 @@ impl Resources {
             .is_none_or(|reported| self.own_state().differs_much(&reported, self.disk.get().reserve_bytes))
     }
 
+    /// A peer with a new link may have restarted. If it led without a report, it would assume room
+    /// on this node, and end the hold on jobs.
+    pub(super) fn repeat_report(&mut self) {
+        self.reported = None;
+    }
+
     /// Returns an error for SUBSCRIBE and related commands if this node has no memory for them.
     pub(super) fn subscription_refusal(&self, command: &LiveCommand) -> Option<Reply> {
         let is_subscription =

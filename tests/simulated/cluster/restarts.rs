@@ -1,6 +1,6 @@
 //! Tests nodes that start again from snapshots and message files.
 
-use quorate_engine::effect::Input;
+use quorate_engine::effect::{Input, NodeMemory};
 use quorate_engine::journal::File;
 use quorate_thread_cluster::{Setup, ThreadCluster};
 
@@ -56,5 +56,22 @@ fn a_node_keeps_the_session_that_it_opens_over_a_failing_link() {
         cluster.run_for(100_000);
         let client = cluster.connect(node);
         assert_eq!(cluster.ask_last(client, "LOCK a; UNLOCK a"), "1", "a cut after {cut_us} µs");
+    }
+}
+
+#[test]
+fn a_leader_learns_at_once_that_a_reconnected_node_is_full() {
+    for cut_us in [1_000_000, 1_200_000] {
+        let mut cluster = ThreadCluster::start(Setup::new(3, 1));
+        cluster.wait_for_preferred_leaders();
+        let client = cluster.connect(1);
+        cluster.cut(1, 3, true);
+        let memory = NodeMemory { free_bytes: 0, ..NodeMemory::UNLIMITED };
+        cluster.shared(3).engine_queue.post_urgent(Input::Memory(memory), 0);
+        cluster.run_for(cut_us);
+        cluster.repair();
+        cluster.run_for(60_000);
+        let reply = cluster.ask_last(client, "SET k v");
+        assert!(reply.starts_with("-OOM"), "a cut of {cut_us} µs: {reply}");
     }
 }
