@@ -131,11 +131,7 @@ fn snapshots() -> Vec<(Part, Bytes)> {
     let mut snapshots: Vec<(Part, Bytes)> = Vec::new();
     for commands in scenarios() {
         for (level, share) in [(FeatureLevel::FIRST, 2), (FeatureLevel::NEWEST, 3)] {
-            let mut state = targets::state_after(&text(&commands[..commands.len() * share / 4]), level);
-            let (shard, index, term, time) = (ShardId::FIRST, 100, 1, 1000);
-            let header = Header::new(shard, (index, term), time, Configuration::default());
-            let file = targets::write_snapshot(header, &mut state);
-            snapshots.push((Part { shard, index, term, time, bytes: file.len() as u64 }, file.into()));
+            snapshots.push(snapshot_after(&text(&commands[..commands.len() * share / 4]), level));
         }
     }
     snapshots.sort_by(|a, b| a.1.cmp(&b.1));
@@ -143,7 +139,14 @@ fn snapshots() -> Vec<(Part, Bytes)> {
     snapshots
 }
 
-fn snapshot_pieces((part, file): &(Part, Bytes)) -> Vec<u8> {
+pub(super) fn snapshot_after(commands: &[u8], level: FeatureLevel) -> (Part, Bytes) {
+    let (shard, index, term, time) = (ShardId::FIRST, 100, 1, 1000);
+    let header = Header::new(shard, (index, term), time, Configuration::default());
+    let file = targets::write_snapshot(header, &mut targets::state_after(commands, level));
+    (Part { shard, index, term, time, bytes: file.len() as u64 }, file.into())
+}
+
+pub(super) fn snapshot_pieces((part, file): &(Part, Bytes)) -> Vec<u8> {
     let mut chunks = Chunks::new(part.shard, part.index);
     chunks.feed(file.clone());
     let chunks = std::iter::from_fn(|| chunks.next().expect("the chunks are sound"));

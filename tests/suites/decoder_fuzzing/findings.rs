@@ -3,9 +3,11 @@
 use quorate_engine::journal::{Configuration, Meta};
 use quorate_engine::snapshot::{Header, Loader};
 use quorate_engine::state::State;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ShardId};
 use quorate_protocol::wire::{Malformed, Wire};
 
+use super::corpus::{snapshot_after, snapshot_pieces};
 use super::targets::{self, meta};
 
 #[test]
@@ -35,6 +37,13 @@ fn a_snapshot_without_its_counters_is_refused() {
     let file = targets::write_snapshot(header, &mut State::empty(ShardId::FIRST, &meta()));
     let loaded = Loader::new(ShardId::FIRST, 1, &meta()).feed(&file);
     assert_eq!(loaded, Err(Malformed("the snapshot lacks a counter")));
+}
+
+#[test]
+fn a_priority_above_the_limit_does_not_crash_the_loader() {
+    let pieces = snapshot_pieces(&snapshot_after(b"PUB t body PRIORITY 7\r\n", FeatureLevel::NEWEST));
+    let loads = |at: &usize| targets::snapshot(&[&pieces[..*at], &[200], &pieces[at + 1..]].concat());
+    assert!((0..pieces.len()).filter(|at| pieces[*at] == 7).filter(loads).count() > 0);
 }
 
 #[test]

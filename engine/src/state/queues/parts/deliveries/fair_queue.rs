@@ -19,7 +19,8 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
+use core::cmp::Reverse;
+use quorate_protocol::limits::PRIORITY;
 
 use super::rows::{Delivery, ServedAt};
 use super::upcoming::{Lane, Upcoming, in_turns};
@@ -29,8 +30,8 @@ use crate::state::queues::types::{MessageKey, Order, Subqueue};
 /// The subqueue with the lowest rank is served next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// `PRIORITY_MAX` minus the priority of the next message.
-    priority: u8,
+    /// The priority of the next message.
+    priority: Reverse<u8>,
     /// With `number`, the `ServedAt` of the last delivery, or of the PUB of the next message if
     /// that was later. So the time in which a subqueue was empty does not count. No two subqueues
     /// have the same pair.
@@ -43,7 +44,7 @@ struct Rank {
 impl Rank {
     fn new((id, priority): (u64, u8), last_served: ServedAt) -> Self {
         let ServedAt { at, number } = last_served.max(ServedAt { at: id, number: 0 });
-        Self { priority: PRIORITY_MAX - priority, waits_since: at, number, id }
+        Self { priority: Reverse(priority), waits_since: at, number, id }
     }
 }
 
@@ -208,11 +209,7 @@ impl FairQueue {
             main.into_iter().chain(self.first_suspect(&Subqueue::MAIN).filter(|_| with_suspects)).min();
         let main = main.map(|id| Rank::new((id, PRIORITY), self.main_last_served));
         let suspect = self.suspect_ranks.first().filter(|_| with_suspects);
-        main.iter()
-            .chain(self.ranks.first())
-            .chain(suspect)
-            .min()
-            .map(|rank| (rank.id, PRIORITY_MAX - rank.priority))
+        main.iter().chain(self.ranks.first()).chain(suspect).min().map(|rank| (rank.id, rank.priority.0))
     }
 
     /// Like `offer`, for `Deliveries::upcoming`. It leaves out suspects, which are delivered one at
@@ -240,7 +237,7 @@ impl FairQueue {
                 }
             };
             let later = ids.into_iter().flat_map(|ids| ids.ready.range(rank.id + 1..).copied());
-            let messages = [rank.id].into_iter().chain(later).map(|id| (id, PRIORITY_MAX - rank.priority));
+            let messages = [rank.id].into_iter().chain(later).map(|id| (id, rank.priority.0));
             Some(Lane { served: 0, messages: Box::new(messages.take(count)) })
         });
         in_turns(Lane { served: 0, messages: main }, others)
