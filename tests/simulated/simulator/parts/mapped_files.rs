@@ -29,6 +29,12 @@ impl MappedFiles {
         self.0.clear();
     }
 
+    /// Closes the files that the disk no longer has. With little memory for messages, a run writes
+    /// more files than a process may keep open. Their mappings stay valid.
+    pub fn close_removed(&mut self, disk: &Disk) {
+        self.0.retain(|file, _| disk.bytes(*file).is_some());
+    }
+
     /// Maps a copy of these bytes into memory.
     pub fn map(&mut self, name: File, bytes: &[u8]) -> Bytes {
         let file = memfd_create("messages", MemfdFlags::CLOEXEC).expect("the system has memory for a file");

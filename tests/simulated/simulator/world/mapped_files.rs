@@ -22,6 +22,7 @@ impl World {
         if node.life != life {
             return;
         }
+        node.mapped_files.close_removed(&node.disk);
         let bytes = node.disk.bytes(file).map(|bytes| node.mapped_files.map(file, bytes));
         let length = bytes.as_ref().map_or(0, Bytes::len);
         self.checks.mapped += 1;
