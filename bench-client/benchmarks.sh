@@ -2,7 +2,7 @@
 # Runs the benchmarks of docs/benchmarks.md, which also says what to install first. Each part
 # writes DIRECTORY/PART.txt. Run it as root on an idle machine, with DIRECTORY on a disk.
 #
-#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default the parts of that page, in 70 minutes
+#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default the parts of that page but `wide`, in 90 minutes
 #
 # Environment:
 #   QUORATE_SERVER_BINARY  the server, with `quorate` beside it (default: the one in PATH)
@@ -14,9 +14,10 @@
 set -euo pipefail
 
 default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
-    typescript results go apps old-cluster incidents threads memory finished-jobs backlog)
+    typescript results go apps old-cluster incidents threads memory finished-jobs backlog followers
+    rate-limits listings beside-prefixes)
 parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
-    heavy-writer worker-memory large-backlog followers listings beside-prefixes rate-limits wide)
+    heavy-writer worker-memory large-backlog wide)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
