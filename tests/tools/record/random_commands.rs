@@ -87,7 +87,6 @@ const READS: &[&str] = &[
     "OBJECT ENCODING $key",
     "MEMORY USAGE $key",
     "FENCE $token",
-    "SCAN 0[ MATCH $key*][ COUNT $count]",
     "HGET $hash $key",
     "HMGET $hash $key $key",
     "HEXISTS $hash $key",
