@@ -78,7 +78,9 @@ fn main() -> ExitCode {
     }
     let args = Args::read();
     let screen = Screen::new(args.output);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(2).on_thread_start(lock::leave_signals_to_main_thread);
+    let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return screen.print_error(&CliError::no_thread(&error)),
     };

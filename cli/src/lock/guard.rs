@@ -156,6 +156,8 @@ async fn guard(command: &mut Command, grace: Duration) -> io::Result<()> {
     signals.catch_ignored();
     // A write fails only if `quorate` has died, which the next read shows.
     let _ = socket.write_u32(program.id()).await;
+    // A script means `quorate` when it sends a signal to its parent.
+    let forward = |signal| _ = parent.map(|parent| kill_process(parent, signal));
     let (mut grace, mut has_ended) = (grace, false);
     loop {
         let program_end = async {
@@ -171,12 +173,10 @@ async fn guard(command: &mut Command, grace: Duration) -> io::Result<()> {
                 Ok(_) => grace = Duration::ZERO,
                 Err(_) => break,
             },
-            // A script means `quorate` when it sends a signal to its parent.
-            signal = signals.next() => {
-                let _ = parent.map(|parent| kill_process(parent, signal));
-            }
+            signal = signals.next() => forward(signal),
             status = program_end => {
                 has_ended = true;
+                signals.unread().for_each(forward);
                 let _ = socket.write_i32(status.into_raw()).await;
             }
         }

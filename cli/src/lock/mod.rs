@@ -37,6 +37,7 @@ use self::lease::Lease;
 use self::process_table::Process;
 use self::program::{Program, STOP_TIMEOUT};
 use self::signals::Signals;
+pub(crate) use self::signals::leave_signals_to_main_thread;
 use crate::arguments::{ElectArgs, LockArgs};
 use crate::cells;
 use crate::connection::Cluster;
@@ -179,7 +180,8 @@ impl<'a> Runner<'a> {
                 }
             }
         };
-        was_signalled |= self.interrupts.has_happened();
+        // The program has ended, so nothing tells whether it has ignored an unread signal.
+        was_signalled |= self.interrupts.has_happened() || self.signals.unread().next().is_some();
         was_signalled |= status.code().is_some_and(|code| signal_codes.contains(&code));
         let stops_all = was_signalled || status.signal().is_some();
         if stops_all {

@@ -6,8 +6,11 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
+use nix::sys::signal::SigSet;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
@@ -15,8 +18,15 @@ use tokio::signal::unix::{self, SignalKind};
 const STOPS: [Signal; 2] = [Signal::TERM, Signal::INT];
 const OTHERS: [Signal; 5] = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
 
+struct Caught {
+    signal: Signal,
+    stream: unix::Signal,
+    /// The handler sets this at once. The stream waits for a turn of the runtime.
+    is_unread: Arc<AtomicBool>,
+}
+
 pub(super) struct Signals {
-    caught: Vec<(Signal, unix::Signal)>,
+    caught: Vec<Caught>,
     ignored: Vec<Signal>,
 }
 
@@ -35,17 +45,36 @@ impl Signals {
 
     pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|context| {
-            let mut caught = self.caught.iter_mut();
-            let first =
-                caught.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
-            first.map_or(Poll::Pending, Poll::Ready)
+            for caught in &mut self.caught {
+                if caught.stream.poll_recv(context).is_ready() {
+                    caught.is_unread.store(false, Ordering::SeqCst);
+                    return Poll::Ready(caught.signal);
+                }
+            }
+            Poll::Pending
         })
         .await
     }
+
+    /// The signals that have arrived, and that `next` has not yet returned.
+    pub(super) fn unread(&self) -> impl Iterator<Item = Signal> {
+        let unread = self.caught.iter().filter(|caught| caught.is_unread.load(Ordering::SeqCst));
+        unread.map(|caught| caught.signal)
+    }
 }
 
-fn catch(signal: Signal) -> io::Result<(Signal, unix::Signal)> {
-    Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?))
+fn catch(signal: Signal) -> io::Result<Caught> {
+    let is_unread = Arc::default();
+    // Handlers run in the order of their registration, so the flag is set before the stream wakes.
+    signal_hook::flag::register(signal.as_raw(), Arc::clone(&is_unread))?;
+    Ok(Caught { signal, stream: unix::signal(SignalKind::from_raw(signal.as_raw()))?, is_unread })
+}
+
+/// The threads of the runtime call this. So when the main thread learns what a signal has caused,
+/// its handler has run.
+pub(crate) fn leave_signals_to_main_thread() {
+    let signals = STOPS.into_iter().chain(OTHERS).filter_map(|signal| signal.as_raw().try_into().ok());
+    let _ = signals.collect::<SigSet>().thread_block();
 }
 
 /// `process` is an id, or `self`. Returns false if the system does not tell.

@@ -262,6 +262,22 @@ fn a_signal_for_the_group_stops_the_descendants_of_a_wrapper_that_ignores_it() {
 }
 
 #[test]
+fn a_signal_counts_if_it_is_noticed_together_with_the_end_that_it_has_caused() {
+    let cluster = Cluster::start(1);
+    for _ in 0..10 {
+        let script = format!("trap 'exit 0' TERM; echo pid $$; setsid {WORK} & wait");
+        let mut holder = Running::start(run_under("lock", cluster.address(1), "1h", &script));
+        let [program, descendant] = [(); 2].map(|()| Process::next_of(&mut holder));
+        signal(&holder.child, Signal::STOP);
+        kill_process_group(Pid::from_child(&holder.child), Signal::TERM).expect("a process group");
+        poll("the end of the program", || (!program.exists()).then_some(()));
+        signal(&holder.child, Signal::CONT);
+        assert_eq!(holder.end().0, Some(0));
+        assert!(!descendant.exists());
+    }
+}
+
+#[test]
 fn on_a_terminal_a_daemon_stays_after_a_sigquit_that_cannot_harm_the_program() {
     let cluster = Cluster::start(1);
     let ping = format!("'{}' --server {} PING", cli().display(), cluster.address(1));
