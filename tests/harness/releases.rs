@@ -43,6 +43,8 @@ pub const LEVEL_7: &str = "0.7.0";
 pub const LEVEL_8: &str = "0.8.0";
 /// The commit of that release. A clone may lack the tags.
 pub const LEVEL_8_COMMIT: &str = "7559e6e9";
+/// The release with feature level 9.
+pub const LEVEL_9: &str = "0.9.0";
 /// The lowest feature level at which the present programs run a cluster.
 pub const FLOOR: u64 = FeatureLevel::FLOOR.0 as u64;
 /// The feature level of the present programs.

@@ -28,6 +28,7 @@ test_releases! {
     a_killed_cluster_of_level_6_opens_whole: LEVEL_6, 6;
     a_killed_cluster_of_level_7_opens_whole: LEVEL_7, 7;
     a_killed_cluster_of_level_8_opens_whole: LEVEL_8, 8;
+    a_killed_cluster_of_level_9_opens_whole: LEVEL_9, 9;
 }
 
 fn assert_cluster_opens_whole(release: &str, level: u16) {

@@ -15,7 +15,7 @@ use quorate_engine::journal::{COMMANDS, Options, Recovered, SEGMENT_SIZE, recove
 use quorate_engine::replay::Replay;
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_harness::releases::{
-    FLOOR, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, restore_recorded,
+    FLOOR, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, restore_recorded,
     start_recorded, start_recorded_with_secret, transcript_text, unpack, wait_for_level,
 };
 use quorate_harness::users::{PASSWORD, log_in};
@@ -29,7 +29,7 @@ use quorate_server::storage::ReadOnlyDir;
 use quorate_sim::history::commands_of;
 
 /// Each released feature level, with the release that has recorded it.
-const RELEASES: [(&str, FeatureLevel); 8] = [
+const RELEASES: [(&str, FeatureLevel); 9] = [
     (LEVEL_1, FeatureLevel(1)),
     (LEVEL_2, FeatureLevel(2)),
     (LEVEL_3, FeatureLevel(3)),
@@ -38,6 +38,7 @@ const RELEASES: [(&str, FeatureLevel); 8] = [
     (LEVEL_6, FeatureLevel(6)),
     (LEVEL_7, FeatureLevel(7)),
     (LEVEL_8, FeatureLevel(8)),
+    (LEVEL_9, FeatureLevel(9)),
 ];
 
 fn read(directory: &Path) -> Recovered {

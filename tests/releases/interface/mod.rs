@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use bytes::Bytes;
-use quorate_harness::releases::{LEVEL_8, recorded};
+use quorate_harness::releases::{LEVEL_8, LEVEL_9, recorded};
 use quorate_protocol::command::TABLE;
 use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire;
@@ -116,11 +116,20 @@ fn missing_facts(release: &str) -> Vec<(String, String)> {
     missing
 }
 
+fn assert_lacks_nothing(release: &str) {
+    let missing = missing_facts(release);
+    let lines: String = missing.iter().map(|(probe, fact)| format!("\n{probe}\n    {fact}")).collect();
+    assert!(missing.is_empty(), "programs for release {release} rely on these facts; keep them:{lines}");
+}
+
 #[test]
 fn the_previous_release_lacks_nothing() {
-    let missing = missing_facts(LEVEL_8);
-    let lines: String = missing.iter().map(|(probe, fact)| format!("\n{probe}\n    {fact}")).collect();
-    assert!(missing.is_empty(), "programs for release {LEVEL_8} rely on these facts; keep them:{lines}");
+    assert_lacks_nothing(LEVEL_8);
+}
+
+#[test]
+fn the_last_recorded_release_lacks_nothing() {
+    assert_lacks_nothing(LEVEL_9);
 }
 
 /// This test is also the recorder: see the top of this file.
