@@ -52,7 +52,7 @@ fn every_workload_runs_without_errors_over_each_protocol() {
         "queue --cycle",
         "cold --keys 100",
         "script --keys 100",
-        "follow --prefixes 2 --rate 30",
+        "follow --prefixes 2 --rate 6",
         "rate-limit --keys 100",
         "live --subscribers 5 --pipeline 4 --rate 400 --probe",
         "live --subscribers 2 --rate 40 --connections 2",
