@@ -284,7 +284,7 @@ fn a_program_runs_while_its_lock_is_held() {
 fn a_program_ends_when_its_lock_is_lost() {
     let mut cluster = Cluster::start(1);
     let script = "trap 'echo ended; exit 3' TERM; echo up; while :; do sleep 0.05; done";
-    let words = ["lock", "db", "--owner", "job", "--ttl", "2s", "--", "sh", "-c", script];
+    let words = ["lock", "db", "--owner", "job", "--ttl", "6s", "--", "sh", "-c", script];
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
     holder.read_until("up");
     assert_eq!(stdout(&cluster, &["UNLOCK", "db", "OWNER", "job"]), "1\n");
