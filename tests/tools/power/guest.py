@@ -85,6 +85,8 @@ def make_root(work, init, programs, files):
         shutil.copy(path, place(name))
         for library in libraries(path):
             shutil.copy(library, place(library))
+            # The guest has no ld.so.cache, so its loader searches only the standard directories.
+            shutil.copy(library, place(f"/lib/{os.path.basename(library)}"))
     for name, contents in files.items():
         place(name).write_bytes(contents)
     (tree / "init").write_text(init)
