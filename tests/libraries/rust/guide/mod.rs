@@ -5,6 +5,7 @@
 
 mod children;
 mod computed_key;
+mod conditional_write;
 mod election;
 mod first;
 mod instance;
@@ -109,6 +110,11 @@ fn lock_in_axum() {
 #[test]
 fn keys() {
     Program::start("keys", keys::MAIN).prints_only(&["hello", "Ada has the plan free", "visit 1"]);
+}
+
+#[test]
+fn conditional_write() {
+    Program::start("conditional_write", conditional_write::MAIN).prints_only(&["apple;", "apple;pear;"]);
 }
 
 #[test]
