@@ -1,6 +1,6 @@
 // A command during all attempts to execute it.
 
-import { InDoubtError, type QuorateError, TooLargeError } from "../errors.js";
+import { InDoubtError, type QuorateError, refusal } from "../errors.js";
 import type { RawReply, Word } from "./frames.js";
 
 // A node closes the connection after a larger request, so that one must not be sent.
@@ -131,7 +131,7 @@ function checkedSize(words: Word[]): number {
   if (3 * size > BYTES_MAX) size = words.reduce((sum, word) => sum + Buffer.byteLength(word), 0);
   if (size > BYTES_MAX || words.length > WORDS_MAX) {
     const limits = `a request may have 8 MiB and ${WORDS_MAX} arguments`;
-    throw new TooLargeError(`TOOBIG ${size} bytes in ${words.length} arguments; ${limits}`, "TOOBIG");
+    throw refusal("TOOBIG", `${size} bytes in ${words.length} arguments; ${limits}`);
   }
   return size;
 }
