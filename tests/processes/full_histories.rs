@@ -40,6 +40,7 @@ fn a_burst_in_one_topic_deletes_no_result_of_another() {
         let burst = JobsWithHistory::new(&mut client, "mail", 10);
         let refusal = (0..).find_map(|_| burst.publish(&mut client, BATCH)).unwrap();
         assert!(refusal.starts_with("-OOM the topic 'mail' takes no new jobs"), "{refusal}");
+        assert!(refusal.contains("delete other data"), "the keys have most of the memory: {refusal}");
 
         assert_eq!(ask(&mut client, "SET key v"), "OK");
         assert_lock_is_granted(&mut client);

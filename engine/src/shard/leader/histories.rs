@@ -113,19 +113,18 @@ pub(in crate::shard) fn history_warning(state: &State, nodes: &ShardResources) -
     warnings.flatten().min()
 }
 
-/// The advice is a count, because the libraries raise a lowered time again.
+/// Other data may have taken the room, so the advice that loses events comes last. It is a count,
+/// because the libraries raise a lowered time again.
 fn describe(history: &GrowingHistory, outcome: &str, resource: Resource, left_bytes: i64) -> String {
     let GrowingHistory { name, events, queued, limits, .. } = history;
     let (name, missing_bytes) = (name.escape_ascii(), left_bytes.min(0).unsigned_abs());
-    let cure = match fitting_events(events + queued, resource.of(history.with_queued), missing_bytes) {
-        Some(count) => {
-            format!("keep only the newest events with QSET {name} HISTORY {count} {}", limits.age_ms)
-        }
-        None => "delete other data, which quorate show usage lists".into(),
-    };
+    let count = fitting_events(events + queued, resource.of(history.with_queued), missing_bytes);
+    let last_cure = count.map_or_else(String::new, |count| {
+        format!(", or keep only the newest events with QSET {name} HISTORY {count} {}", limits.age_ms)
+    });
     let resource = resource.name();
     format!(
         "the topic '{name}' {outcome}, because its history lacks {resource} beyond its {events} events and {queued} \
-         queued jobs; add {resource}, or {cure}"
+         queued jobs; add {resource}, or delete other data (see quorate show usage){last_cure}"
     )
 }
