@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -225,4 +225,20 @@ fn a_frozen_node_stops_with_the_cluster() {
     kill_process(dev.nodes()[0], Signal::STOP).expect("the node runs");
     kill_process(Pid::from_child(&dev.child), Signal::TERM).expect("a child process");
     assert!(poll("the end of dev", || dev.child.try_wait().expect("a child process")).success());
+}
+
+#[test]
+fn dev_ends_with_its_last_node_although_the_user_has_restarted_another() {
+    let scratch = Scratch::new();
+    let mut dev = Dev::start(3, base_port(3), scratch.path());
+    let nodes = dev.nodes();
+    kill_process(nodes[0], Signal::KILL).expect("the node runs");
+    // This listener stands for the restarted node.
+    let _restarted = poll("the free port", || {
+        (0..3).find_map(|node| TcpListener::bind(("127.0.0.1", dev.base + 10 * node)).ok())
+    });
+    for &node in &nodes[1..] {
+        kill_process(node, Signal::KILL).expect("the node runs");
+    }
+    assert_eq!(poll("the end of dev", || dev.child.try_wait().expect("a child process")).code(), Some(1));
 }

@@ -127,12 +127,15 @@ async fn watch(nodes: &mut [Node]) -> Result<(), String> {
             let Some(status) = status else { continue };
             node.has_ended = true;
             let text = exit_message(node, status);
-            // The user may have started some of the nodes again.
-            let is_gone = |node: &Node| node.has_ended && TcpStream::connect(&node.client).is_err();
-            if !is_ready || nodes.iter().all(is_gone) {
-                return Err(format!("{text}{}", if is_ready { "; no other node is running" } else { "" }));
+            if !is_ready {
+                return Err(text);
             }
             let command_line = &nodes[at].command_line;
+            if nodes.iter().all(|node| node.has_ended) {
+                return Err(format!(
+                    "{text}; dev controls no other node, and exits. To start this node again, run: {command_line}"
+                ));
+            }
             print(&format!(
                 "{text}; the other nodes continue. To start it again, run this in another terminal (Ctrl-C here does \
                  not stop it):\n  {command_line}\n"
