@@ -164,15 +164,19 @@ impl World {
         group: Option<&Bytes>,
     ) -> Option<Reply> {
         let fetch = Fetch { lease: Some(600_000), group: group.cloned(), ..Fetch::new(topic.clone(), 64) };
-        let info = Work::Op(Op::QInfo(topic.clone()));
+        let info = Op::QInfo(topic.clone());
         let name = Reply::Bulk(group.cloned().unwrap_or(Bytes::from_static(DEFAULT_GROUP)));
-        let is_slowed =
-            |row: &Reply| *field(row, "group") == name && *field(row, "held_by") == Reply::text("crashes");
+        let is_slowed = |info: &Reply| {
+            let mut groups = elements(field(info, "groups")).iter();
+            groups.any(|row| *field(row, "group") == name && *field(row, "held_by") == Reply::text("crashes"))
+        };
         loop {
-            let was_slowed = self
-                .checks
-                .states()
-                .any(|state| elements(field(&state.read(0, &info), "groups")).iter().any(is_slowed));
+            // The checks have no state of a restored cluster, whose log begins after a snapshot.
+            let was_slowed = if self.checks.is_restored {
+                is_slowed(&self.request_until_reply(auditor, info.clone())?)
+            } else {
+                self.checks.states().any(|state| is_slowed(&state.read(0, &Work::Op(info.clone()))))
+            };
             let reply = self.request_until_reply(auditor, Op::Fetch(fetch.clone()))?;
             if reply != Reply::Nil || !was_slowed {
                 return Some(reply);
