@@ -2,7 +2,7 @@
 
 import json
 import os
-import uuid
+import time
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
@@ -15,33 +15,20 @@ class Outcome:
     """The output of a test that has failed."""
     alone: list[str] = field(default_factory=list)
     """The arguments with which its runner runs only this test. Empty if the failure is not that of one test."""
+    is_flaky: bool = False
+    """It has failed, and then passed on its rerun."""
 
 
-@dataclass
-class Batch:
-    """The outcomes of one call of a runner, and what a rerun needs."""
+def save(stage: str, outcomes: list[Outcome]) -> None:
+    # The stage can be ended at any moment, and must leave no half file.
+    path = results_directory() / f"{stage}.{time.monotonic_ns():020}.new"
+    path.write_text(json.dumps([asdict(outcome) for outcome in outcomes]))
+    path.rename(path.with_suffix(".json"))
 
-    stage: str
-    runner: str
-    outcomes: list[Outcome]
-    may_rerun: bool
-    directory: str
-    environment: dict[str, str]
 
-    def save(self) -> None:
-        path = results_directory() / f"{self.stage}.{uuid.uuid4().hex}.json"
-        # The environment can contain secrets.
-        path.touch(mode=0o600)
-        path.write_text(json.dumps(asdict(self)))
-
-    @classmethod
-    def load_all(cls, stage: str = "*") -> list["Batch"]:
-        batches = []
-        for path in sorted(results_directory().glob(f"{stage}.*.json")):
-            fields = json.loads(path.read_text())
-            batches.append(cls(**fields | {"outcomes": [Outcome(**outcome) for outcome in fields["outcomes"]]}))
-            path.unlink()
-        return batches
+def load(stage: str) -> list[Outcome]:
+    paths = sorted(results_directory().glob(f"{stage}.*.json"))
+    return [Outcome(**fields) for path in paths for fields in json.loads(path.read_text())]
 
 
 def results_directory() -> Path:

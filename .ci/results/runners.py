@@ -19,10 +19,8 @@ from xml.etree import ElementTree
 from outcomes import Outcome, excerpt
 
 HERE = Path(__file__).resolve().parent
-WAIT_MINUTES = 45 if os.sched_getscheduler(0) == os.SCHED_IDLE else 0
-"""On two cores, the lane `compute` gets hardly any processor time until the other lanes have ended."""
-TIME_LIMIT = f"{25 + WAIT_MINUTES}m"
-TEST_LIMIT_MINUTES = 15 + WAIT_MINUTES
+TIME_LIMIT = "35m"
+TEST_LIMIT_MINUTES = 25
 FILES_AT_ONCE = 4
 """Tests with real nodes mostly wait."""
 NEXTEST_SETTINGS = """

@@ -15,14 +15,35 @@ env:
   RUST_VERSION: 1.100.1
   CACHE: /opt/gate
 jobs:
+  pieces:
+    runs-on: ubuntu-24.04
+    outputs:
+      arguments: ${{ steps.list.outputs.arguments }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - name: List the runs of the gate
+        id: list
+        # A change gets one run with a deadline. At night and by hand, all stages run, each on the disk of its own runner.
+        shell: python
+        env:
+          PYTHONPATH: .ci
+        run: |
+          import json, os
+          from gate.table import STAGES
+          is_change = os.environ["GITHUB_EVENT_NAME"] in ("push", "pull_request")
+          with open(os.environ["GITHUB_OUTPUT"], "a") as output:
+              print("arguments=" + json.dumps([""] if is_change else [f"all {name}" for name in STAGES]), file=output)
   gate:
+    needs: pieces
     strategy:
       fail-fast: false
       matrix:
-        # A change gets the first tier. At night and by hand, both tiers run, in pieces that fit a runner's disk.
-        arguments: >-
-          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[""]'
-          || '["all first compute", "all nodes", "all libraries", "all alone"]') }}
+        arguments: ${{ fromJSON(needs.pieces.outputs.arguments) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -48,7 +69,7 @@ jobs:
         id: cache
         with:
           path: ${{ env.CACHE }}
-          # Only an exact key restores it, so that unused builds do not pile up. The pieces use that of the first tier.
+          # Only an exact key restores it, so that unused builds do not pile up. Only a push saves it.
           key: gate-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/tools', '.ci/releases') }}
       - name: Run the gate
         # As root, because tests make network namespaces and mounts.

@@ -1,0 +1,1 @@
+"""Decides which stages of the gate run, runs them, and keeps their passes. .ci/run starts it."""
