@@ -48,13 +48,6 @@ _STAGES = [
     Stage("suites", Kind.CORE),
     Stage("safety", Kind.CORE, "nextest redis servers optimized"),
     Stage(
-        "processes",
-        Kind.CORE,
-        "nextest redis servers node optimized",
-        own="server cli security inspection tests/processes tests/harness",
-        unread=f"{PROSE} {LIBRARIES}",
-    ),
-    Stage(
         "units",
         Kind.BROAD,
         "nextest units",
@@ -67,6 +60,13 @@ _STAGES = [
         "nextest simulator",
         own=f"{ENGINE} tests/simulated/simulator",
         unread=f"{MANUAL} {OUTSIDE_ENGINE}",
+    ),
+    Stage(
+        "processes",
+        Kind.BROAD,
+        "nextest redis servers node optimized",
+        own=f"{ENGINE} server cli security inspection tests/processes tests/harness",
+        unread=f"{PROSE} {LIBRARIES}",
     ),
     Stage(
         "models",

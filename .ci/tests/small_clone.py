@@ -8,7 +8,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-CORE = ["text", "releases", "library-lints", "clippy", "suites", "safety", "processes"]
+CORE = ["text", "releases", "library-lints", "clippy", "suites", "safety"]
 
 
 class GateTest(unittest.TestCase):
