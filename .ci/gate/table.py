@@ -157,7 +157,7 @@ _STAGES = [
         "full-load",
         Kind.BROAD,
         "nextest servers node go optimized typescript go_driver",
-        own="tests/processes/alone tests/libraries/scenarios/prefer_leader.py",
+        own="tests/processes/alone tests/libraries/scenarios",
         unread=PROSE,
     ),
     Stage("bugs", Kind.LONG, "nextest simulator", own="engine/src/deliberate_bugs.rs tests/simulated/simulator"),

@@ -204,7 +204,7 @@ FOR_SECURE_CLUSTERS: list[Scenario] = [
     default_leader,
     full_leader,
 ]
-NEED_AN_IDLE_MACHINE: list[Scenario] = [prefer_leader, default_leader, full_leader]
+NEED_AN_IDLE_MACHINE: list[Scenario] = [prefer_leader, default_leader, full_leader, lost_shard]
 """These run only if `--scenario` names them."""
 FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     *refusal_scenarios.ALL,
