@@ -37,7 +37,7 @@ def _commands(stage: Stage) -> list[str]:
 
 def hash_of(stage: Stage) -> str:
     """The hash is the same on each machine, so a pass can be committed."""
-    if stage.kind is Kind.LONG:
+    if stage.kind is Kind.NARROW:
         files = _git("ls-files", "--stage", "--", *stage.own.split())
     else:
         files = _git("ls-files", "--stage", "--", ".", *(f":!{path}" for path in f"{NO_INPUT} {stage.unread}".split()))

@@ -12,7 +12,7 @@ class Kind(Enum):
     """It runs at each landing, and so is never owed."""
     BROAD = auto()
     """It is owed after a change of any file that it can read."""
-    LONG = auto()
+    NARROW = auto()
     """It is owed only after a change of its own files."""
 
 
@@ -47,6 +47,7 @@ _STAGES = [
     Stage("clippy", Kind.CORE),
     Stage("suites", Kind.CORE),
     Stage("safety", Kind.CORE, "nextest redis servers optimized"),
+    Stage("gate", Kind.NARROW, own=".ci :!.ci/passed"),
     Stage(
         "units",
         Kind.BROAD,
@@ -160,18 +161,18 @@ _STAGES = [
         own="tests/processes/alone tests/libraries/scenarios",
         unread=PROSE,
     ),
-    Stage("bugs", Kind.LONG, "nextest simulator", own="engine/src/deliberate_bugs.rs tests/simulated/simulator"),
-    Stage("crowds", Kind.LONG, "nextest crowds", own="tests/simulated/crowds .ci/crowds"),
+    Stage("bugs", Kind.NARROW, "nextest simulator", own="engine/src/deliberate_bugs.rs tests/simulated/simulator"),
+    Stage("crowds", Kind.NARROW, "nextest crowds", own="tests/simulated/crowds .ci/crowds"),
     Stage(
         "browser",
-        Kind.LONG,
+        Kind.NARROW,
         "nextest servers node chromium optimized",
         own="server/src/admin_port inspection tests/processes/browser tests/harness/browser.rs",
         shares=True,
     ),
     Stage(
         "deployment",
-        Kind.LONG,
+        Kind.NARROW,
         "nextest servers kubernetes optimized",
         own="deploy/helm deploy/systemd Dockerfile examples/shop/kubernetes.yaml docs/operating/kubernetes.md"
         " tests/packaging/*.rs",
@@ -179,7 +180,7 @@ _STAGES = [
     ),
     Stage(
         "hosts",
-        Kind.LONG,
+        Kind.NARROW,
         "node go servers frameworks web_frameworks optimized typescript",
         own="client/python/tests/hosts tests/libraries/apps/launchers.py tests/libraries/nest examples/shop"
         " docs/coding/hosts.md",
@@ -187,42 +188,42 @@ _STAGES = [
     ),
     Stage(
         "redis-clients",
-        Kind.LONG,
+        Kind.NARROW,
         "linters redis node go redis_packages sentinel_clients optimized",
         own="tests/libraries/redis-packages tests/libraries/sentinel .ci/redis-packages .ci/sentinel",
         shares=True,
     ),
     Stage(
         "long-apps",
-        Kind.LONG,
+        Kind.NARROW,
         "node go optimized typescript",
         own="tests/libraries/handlers tests/libraries/tasks",
         shares=True,
     ),
-    Stage("portable", Kind.LONG, "nextest redis servers node optimized portable", own="server/src/os"),
-    Stage("macos", Kind.LONG, own="server/src/os Cargo.lock .ci/apple"),
-    Stage("rust-api", Kind.LONG, own="client/src client/Cargo.toml protocol/src/reply* .ci/semver .ci/releases"),
-    Stage("site", Kind.LONG, "node go", own="docs README.md CONTRIBUTING.md CHANGELOG.md"),
+    Stage("portable", Kind.NARROW, "nextest redis servers node optimized portable", own="server/src/os"),
+    Stage("macos", Kind.NARROW, own="server/src/os Cargo.lock .ci/apple"),
+    Stage("rust-api", Kind.NARROW, own="client/src client/Cargo.toml protocol/src/reply* .ci/semver .ci/releases"),
+    Stage("site", Kind.NARROW, "node go", own="docs README.md CONTRIBUTING.md CHANGELOG.md"),
     Stage(
         "installation",
-        Kind.LONG,
+        Kind.NARROW,
         "redis servers node go optimized",
         own="deploy/packages deploy/install tests/packaging/installation docs/start/tutorial.md examples/axum"
         " client/benchmarks .ci/install",
     ),
     Stage(
         "containers",
-        Kind.LONG,
+        Kind.NARROW,
         "servers debug optimized",
         own="Dockerfile .dockerignore compose.yaml tests/packaging/compose",
     ),
     Stage(
         "slow-links",
-        Kind.LONG,
+        Kind.NARROW,
         "nextest servers kubernetes protoc optimized compare",
         own="tests/processes/slow_links* tests/harness/network bench-client/src/compare",
     ),
-    Stage("aged", Kind.LONG, "servers optimized measure newest_release", own="tests/tools/measure"),
+    Stage("aged", Kind.NARROW, "servers optimized measure newest_release", own="tests/tools/measure"),
 ]
 STAGES = {stage.name: stage for stage in _STAGES}
 CORE = [stage for stage in _STAGES if stage.kind is Kind.CORE]
@@ -235,7 +236,7 @@ BUILDS = dict.fromkeys(
 
 def need(name: str) -> Stage:
     """A build or a tool runs and is recorded like a stage. But its pass only says that it would now take no time."""
-    return Stage(f"+{name}", Kind.LONG, own=BUILDS.get(name, ".ci/tools"))
+    return Stage(f"+{name}", Kind.NARROW, own=BUILDS.get(name, ".ci/tools"))
 
 
 def needs_of(stage: Stage) -> list[Stage]:

@@ -20,7 +20,7 @@ class Deadline(GateTest):
         self.record_times({"units": HOUR, "simulator": 600})
         self.commit("engine/src/lib.rs")
         self.assertEqual(self.landing(), ["simulator", "models"])
-        self.assertRegex(self.output, r"== Owed.*\nunits +60 min 00 s\nprocesses +no recorded time\n")
+        self.assertRegex(self.output, r"\nunits +60 min 00 s\nprocesses +no recorded time\n")
         self.assertEqual(self.gate("owed", "units"), ["units"])
 
     def test_the_core_runs_even_after_the_deadline(self):
